@@ -119,7 +119,7 @@ install_system_tools() {
 
 # This MinIO release is stricter about checksums than later ones.
 install_compat_tools() {
-    install_etcd && install_kube_apiserver && conda weed seaweedfs &&
+    install_etcd && install_kube_apiserver && conda weed seaweedfs && conda vault vault &&
         conda minio 'minio-server=2024.12.*' &&
         debian go golang-go && debian patroni patroni python3-etcd || return
     can_install || return 0

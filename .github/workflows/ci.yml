@@ -54,7 +54,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      # For kube-apiserver, Helm and SeaweedFS.
+      # For kube-apiserver, Helm, SeaweedFS and Vault.
       - uses: mamba-org/setup-micromamba@v2
       - name: Download the official release of etcd
         env:

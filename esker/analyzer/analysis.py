@@ -17,12 +17,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack
+from contextlib import contextmanager
+from functools import partial
 from multiprocessing import get_context
 from signal import SIG_DFL, SIGINT, signal
 from typing import TypeVar
 
-from esker.analyzer.changes import Change
+from esker.analyzer.changes import Change, main_of
 from esker.analyzer.findings import FileFacts, Settings
 from esker.analyzer.history import ALL_CHECKSUMS, KEYS_MAX, Histories
 from esker.analyzer.prefixes import Keys
@@ -52,14 +53,7 @@ def analyze(
 
     Raises SourceError if `path` is not a database or is corrupt.
     """
-    with ExitStack() as stack:
-        pool = None
-        size = os.path.getsize(path) if os.path.isfile(path) else 0
-        if size >= PARALLEL_BYTES_MIN and os.cpu_count() != 1:
-            # With SIG_DFL, Ctrl-C kills the worker immediately and without a traceback.
-            pool = ProcessPoolExecutor(1, get_context("spawn"), signal, (SIGINT, SIG_DFL))
-            stack.enter_context(pool)
-        reader = _Reader(path, pool, progress)
+    with _reading(path, progress) as reader:
         keys, facts = _count_all(reader, prefix)
         wanted = choose(keys)
         *older, samples = reader.read(_sample, wanted, COUNTING_SHARE, 1)
@@ -67,6 +61,25 @@ def analyze(
         samples = {key: (part[key] + samples[key])[-count:] for key, count in wanted.items()}
     facts.settings = settings or Settings()
     return make_report(keys, samples, facts, prefix)
+
+
+def count_keys(path: str, progress: Progress, revision: int = 0) -> tuple[Keys, FileFacts]:
+    """Return the sorted histories of all keys, up to `revision` if it is given. Raises as
+    `analyze` does.
+    """
+    with _reading(path, progress) as reader:
+        return _count_all(reader, b"", revision)
+
+
+@contextmanager
+def _reading(path: str, progress: Progress) -> Iterator[_Reader]:
+    size = os.path.getsize(path) if os.path.isfile(path) else 0
+    if size < PARALLEL_BYTES_MIN or os.cpu_count() == 1:
+        yield _Reader(path, None, progress)
+        return
+    # With SIG_DFL, Ctrl-C kills the worker immediately and without a traceback.
+    with ProcessPoolExecutor(1, get_context("spawn"), signal, (SIGINT, SIG_DFL)) as pool:
+        yield _Reader(path, pool, progress)
 
 
 Batches = Iterator[list[Change]]
@@ -111,7 +124,7 @@ def with_progress(source: Source, progress: Progress) -> Batches:
         progress(min(done, size), size)
 
 
-def _count_all(reader: _Reader, prefix: bytes) -> tuple[Keys, FileFacts]:
+def _count_all(reader: _Reader, prefix: bytes, revision: int = 0) -> tuple[Keys, FileFacts]:
     """Return the histories of all keys, sorted, in as many passes as memory requires."""
     keys: Keys = []
     used_leases: set[int] = set()
@@ -119,7 +132,9 @@ def _count_all(reader: _Reader, prefix: bytes) -> tuple[Keys, FileFacts]:
     while checksums:
         start = COUNTING_SHARE * checksums.start / len(ALL_CHECKSUMS)
         end = COUNTING_SHARE * checksums.stop / len(ALL_CHECKSUMS)
-        histories, facts = _merged(reader.path, *reader.read(_count, checksums, start, end))
+        parts = reader.read(partial(_count, revision=revision), checksums, start, end)
+        histories, facts = _merged(reader.path, *parts)
+        del parts
         covered, items = histories.checksums, histories.items()
         del histories  # The next pass needs the memory.
         used_leases.update([history.lease for _, history in items if history.live_size])
@@ -149,11 +164,14 @@ def _merged(path: str, first: Counted, *later: Counted) -> Counted:
     return histories, facts
 
 
-def _count(source: Source, batches: Batches, checksums: range) -> Counted:
+def _count(source: Source, batches: Batches, checksums: range, *, revision: int) -> Counted:
     """Count the keys in this checksum range, narrowing the range if they do not all fit."""
     histories = Histories(checksums, KEYS_MAX)
     for changes in batches:
-        histories.add(changes)
+        if revision:
+            histories.add([each for each in changes if main_of(each[0]) <= revision])
+        else:
+            histories.add(changes)
     return histories, FileFacts(
         *source.sizes(),
         histories.first,
@@ -164,6 +182,7 @@ def _count(source: Source, batches: Batches, checksums: range) -> Counted:
         source.lease_table,
         source.alarms,
         isinstance(source, EtcdFile),
+        source.is_from_esker,
     )
 
 

@@ -10,12 +10,13 @@ import os
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
 
 from esker.analyzer.analysis import analyze
 from esker.analyzer.findings import Settings
 from esker.analyzer.report_json import json_of
+from esker.analyzer.source import SourceError
 from esker.client import BlockingClient, Error, Unimplemented, rpcs
 from esker.client.probes import read_page, reported_quota
 from esker.node.api.messages import SpaceRequest
@@ -26,12 +27,17 @@ from esker.snapshots.download import download
 PROGRESS_SECONDS = 0.5
 
 
-def cluster_report(client: BlockingClient, prefix: bytes, reporter: Reporter) -> dict[str, Any]:
-    """Return a fresh report as JSON. Raises SourceError, SnapshotError and the client's errors."""
+def cluster_report(
+    client: BlockingClient, prefix: bytes, reporter: Reporter, snapshot: str = ""
+) -> dict[str, Any]:
+    """Return a fresh report as JSON. For etcd, `snapshot` saves downloading one.
+
+    Raises SourceError, SnapshotError and the client's errors.
+    """
     with suppress(Unimplemented):
         return _report_from_member(client, prefix, reporter)
     settings = etcd_settings(client)
-    with temporary_snapshot(client, reporter) as path:
+    with nullcontext(snapshot) if snapshot else temporary_snapshot(client, reporter) as path:
         return file_report(path, prefix, reporter, settings)
 
 
@@ -91,4 +97,10 @@ def _report_from_member(
             response = client.call(rpcs.SPACE, SpaceRequest(prefix, fresh=True))
         finally:
             done.set()
-    return dict(json.loads(response.report))
+    report = dict(json.loads(response.report))
+    if "verdict" not in report:
+        raise SourceError(
+            "this member is older than eskerctl: run `eskerctl snapshot save FILE`, and then"
+            " `eskerctl space --from FILE`"
+        )
+    return report

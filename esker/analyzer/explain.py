@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter, deque
 from collections.abc import Iterator
 from itertools import chain
@@ -15,7 +16,7 @@ from esker.analyzer.kubernetes import facts_of
 from esker.analyzer.source import Source, open_source
 from esker.analyzer.wording import text_of
 from esker.node.runtime.sizes import human_bytes
-from esker.objects import decode, is_secret, render
+from esker.objects import decode, render
 from esker.objects.changes import Revision, compare_revisions
 
 STEPS_MAX = 200
@@ -56,7 +57,7 @@ class KeyReport(msgspec.Struct):
     """A key's history.
 
     - `summary`: a few lines on its size and its most frequent changes.
-    - `value`: the newest value, rendered. `has_hidden_parts` says whether secrets were hidden.
+    - `value`: the newest value, rendered. `has_hidden_parts` says whether contents were hidden.
     - `steps`: the most recent changes, oldest first; `omitted` is the number of older ones.
     - `same_lease`: some other keys attached to this key's last lease. The database does not record
       which client holds a lease, but that client's keys usually identify it.
@@ -70,12 +71,14 @@ class KeyReport(msgspec.Struct):
     same_lease: list[str]
 
 
-def explain(key: bytes, path: str, progress: Progress, *, reveal: bool = False) -> KeyReport | None:
-    """Describe the uncompacted changes to `key` in the database at `path`; None if there are none.
+def explain(name: str, path: str, progress: Progress, *, reveal: bool = False) -> KeyReport | None:
+    """Describe the uncompacted changes to a key in the database at `path`; None if there are none.
 
-    Secrets are hidden unless `reveal` is set. Raises SourceError if `path` is not a database or is
+    `name` is the key itself, or its escaped form as a report shows it.
+    Contents are hidden unless `reveal` is set. Raises SourceError if `path` is not a database or is
     corrupt.
     """
+    key = _key_named(name, path, progress)
     newest: deque[Change] = deque()
     before: bytes | None = None
     value, lease = b"", 0
@@ -98,23 +101,36 @@ def explain(key: bytes, path: str, progress: Progress, *, reveal: bool = False) 
     name = f"{facts.kind} {facts.name}" if facts else text_of(key)
     title = f"{name}: {counted(omitted + len(steps), 'revision')}, {human_bytes(size)} in all."
     others = _keys_on_lease(lease, path, progress) - {key} if lease in source.leases else set()
+    rendered = render(value, reveal=reveal)
     return KeyReport(
         [title, *_frequent_changes(steps)],
-        render(key, value, reveal=reveal),
-        not reveal and is_secret(key, value),
+        rendered,
+        rendered != render(value, reveal=True),
         steps,
         omitted,
         [text_of(other) for other in sorted(others)],
     )
 
 
+def _key_named(name: str, path: str, progress: Progress) -> bytes:
+    """An escape can stand for itself, a byte or a character, so look for a key that has it."""
+    key = os.fsencode(name)
+    start, backslash, _ = key.partition(b"\\")
+    if not backslash:
+        return key
+    with open_source(path) as source:
+        found = (change[1] for change in _changes(source, progress))
+        return next(
+            (each for each in found if each.startswith(start) and text_of(each) == name), key
+        )
+
+
 def _steps(
     value_before: bytes | None, changes: deque[Change], leases: dict[int, int], *, reveal: bool
 ) -> Iterator[Step]:
-    key = changes[0][1]
-    before = None if value_before is None else Revision(key, value_before, reveal=reveal)
+    before = None if value_before is None else Revision(value_before, reveal=reveal)
     for revision, _, value, lease, size in changes:
-        after = None if value is None else Revision(key, value, reveal=reveal)
+        after = None if value is None else Revision(value, reveal=reveal)
         kind = "deleted" if after is None else "created"
         step = Step(main_of(revision), kind, size, lease, leases.get(lease))
         if before is not None and after is not None:

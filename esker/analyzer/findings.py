@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
 import msgspec
 
-NEAR_QUOTA_SHARE = 0.8
-NO_ACTION = "No action is needed."
-DELETE_OR_RAISE = "Delete what is not needed, or raise the quota."
+from esker.node.runtime.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
+from esker.node.space.advice import FULL_FRACTION
+
+LARGE_SHARE, LARGE_SHARE_IF_FULL = 0.25, 0.1
+"""The fraction of the quota from which a part of the database matters."""
+_USUAL_QUOTAS = DEFAULT_QUOTA_BYTES, 8 << 30, NO_QUOTA_BYTES
+"""etcd's default, its suggested maximum, and none."""
 
 
 class Cause(Enum):
@@ -19,6 +23,7 @@ class Cause(Enum):
     UNCHANGED = "rewritten-unchanged"
     REORDERED = "rewritten-in-another-order"
     FIGHT = "writers-overwrite-each-other"
+    READINESS = "readiness-flaps"
     ALTERNATING = "alternating-values"
     LARGE = "large-values-rewritten"
     HOT = "rewritten-often"
@@ -41,15 +46,17 @@ class Finding(NamedTuple):
     - `text`, `remedy` and each item of `evidence`: complete sentences.
     - `size`: its bytes; `freed`: those that compaction would free.
     - `prefix`: its only key, or the prefix of all its keys.
-    - `normal`: it accounts for bytes, but needs no attention.
+    - `normal`: it accounts for bytes, but nobody is at fault. Its remedy is not shown.
+    - `kin`: groups whose findings have the same one are siblings, and get one finding together.
     - `writes`: its puts and deletes, from revision `first` to `last`. 0 if it is not about keys.
     """
 
     cause: Cause
     text: str
-    remedy: str
+    remedy: str = ""
     evidence: Sequence[str] = ()
     normal: bool = False
+    kin: Hashable = None
     size: int = 0
     freed: int = 0
     prefix: bytes = b""
@@ -66,11 +73,13 @@ class Finding(NamedTuple):
 class Settings(msgspec.Struct, frozen=True):
     """What the server knows and its database does not. None means unknown.
 
-    `limited_prefixes` have a quota.
+    - `reclaimable`: for a member that compacts by space, the history that makes way for writes.
+    - `limited_prefixes`: those that have a quota.
     """
 
     quota: int | None = None
     auto_compaction: bool | None = None
+    reclaimable: int | None = None
     limited_prefixes: tuple[str, ...] = ()
 
 
@@ -82,6 +91,7 @@ class FileFacts(msgspec.Struct):
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
     - `leases`: TTL in seconds by lease ID. `used_leases` are those that have keys.
     - `alarms`: the names of the active alarms.
+    - `is_etcd`: it is in etcd's format, as esker's snapshots are too (`is_from_esker`).
     """
 
     file: int
@@ -94,6 +104,7 @@ class FileFacts(msgspec.Struct):
     lease_table: int = 0
     alarms: Sequence[str] = ()
     is_etcd: bool = False
+    is_from_esker: bool = False
     used_leases: set[int] = set()
     settings: Settings = Settings()
 
@@ -103,11 +114,40 @@ class FileFacts(msgspec.Struct):
         return self.file if self.is_etcd else self.used
 
     @property
+    def quota(self) -> int:
+        """The quota. A file does not record it, so assume the smallest usual one that fits."""
+        if self.settings.quota:
+            return self.settings.quota
+        if self.has_alarm:
+            return max(1, self.quota_usage)
+        return next(each for each in _USUAL_QUOTAS if self.quota_usage <= each)
+
+    @property
+    def has_alarm(self) -> bool:
+        return "NOSPACE" in self.alarms
+
+    @property
     def is_full(self) -> bool:
-        """Whether the database is near its quota, or has exceeded it."""
-        quota = self.settings.quota
-        is_near = quota is not None and self.quota_usage >= NEAR_QUOTA_SHARE * quota
-        return is_near or "NOSPACE" in self.alarms
+        """Whether writes are rejected, or the data in use is near the quota."""
+        lasting = self.used - (self.settings.reclaimable or 0)
+        return self.has_alarm or lasting > FULL_FRACTION * self.quota
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether anything compacts the history. esker does so unless it is told not to."""
+        automatic = self.settings.auto_compaction
+        return bool(self.compact_revision or (not self.is_etcd if automatic is None else automatic))
+
+    @property
+    def compacts_by_space(self) -> bool:
+        """Whether history makes way for writes, as it does in esker by default."""
+        if self.settings.auto_compaction is None:
+            return not self.is_etcd
+        return self.settings.reclaimable is not None
+
+    def matters(self, size: int) -> bool:
+        """Return whether this many bytes matter against the quota, whatever the file's size."""
+        return size >= (LARGE_SHARE_IF_FULL if self.is_full else LARGE_SHARE) * self.quota
 
 
 def counted(number: int, noun: str, plural: str = "") -> str:

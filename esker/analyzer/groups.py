@@ -8,12 +8,15 @@ enough. Whatever is too small moves up one place, without the keys that have fou
 
 Two culprits therefore never meet in their common prefix, and many small keys with one cause do.
 Keys with different habits never share a group.
+
+One Kubernetes incident writes objects of several kinds, and its cause may be the smallest of them.
+So busy objects that depend on the same root are set aside first, and are large enough together.
 """
 
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from enum import Enum
@@ -23,7 +26,7 @@ from os.path import commonprefix
 from typing import TypeVar
 
 from esker.analyzer.history import KeyHistory
-from esker.analyzer.kubernetes import HELM, ObjectFacts, facts_of
+from esker.analyzer.kubernetes import HELM, ObjectFacts, Owner, facts_of, with_roots
 from esker.analyzer.prefixes import SEPARATORS, Keys
 from esker.analyzer.samples import Samples, newest
 from esker.objects import decode
@@ -34,6 +37,7 @@ OWNED_MIN = 10
 """An owner with fewer objects is not a culprit of its own, however large they are."""
 HOT_REVISIONS = 20
 """An object that only passes through its life cycle has fewer revisions."""
+BUSY_REVISIONS = 6
 LOOP_DELETES = 5
 SHAPE_BYTES_MAX = 256
 """The rest of a key is ignored: grouping takes time quadratic in the length of a shape."""
@@ -45,6 +49,7 @@ _PARENT = re.compile(rb".*/(?=.)|.*[:.|_-](?=.)|", re.DOTALL).match
 
 T = TypeVar("T")
 Place = tuple[Hashable, ...]
+Objects = dict[bytes, ObjectFacts]
 
 
 class Habit(Enum):
@@ -70,13 +75,15 @@ class Group:
     - `keys`: in key order.
     - `objects`: the facts about those keys that were sampled and are Kubernetes objects.
     - `total`: the sum of the histories.
+    - `root`: the object that all of `objects` depend on, if there is one.
     """
 
-    def __init__(self, keys: Keys, objects: dict[bytes, ObjectFacts]) -> None:
+    def __init__(self, keys: Keys, objects: Objects) -> None:
         self.keys = sorted(keys, key=itemgetter(0))
         self.total = combined(keys)
         self.habit = habit_of(max(keys, key=lambda item: item[1].size)[1])
         self.objects = [facts for key in self.names() if (facts := objects.get(key))]
+        self.root = self.common(lambda facts: facts.root)
 
     def names(self) -> Iterator[bytes]:
         """Yield the keys. For histories that combine several keys, yield one of them."""
@@ -104,6 +111,16 @@ class Group:
                 return value
         return None
 
+    def common(self, attribute: Callable[[ObjectFacts], T]) -> T | None:
+        """Return the value that an attribute has for all objects."""
+        values = set(map(attribute, self.objects))
+        return values.pop() if len(values) == 1 else None
+
+    @property
+    def kind(self) -> str:
+        """The most common kind of its objects; empty if it has none."""
+        return self.tally(lambda facts: facts.kind)[0][0] if self.objects else ""
+
 
 def combined(keys: Keys) -> KeyHistory:
     """Add up histories. The lease is that of the first key."""
@@ -119,36 +136,70 @@ def combined(keys: Keys) -> KeyHistory:
     return total
 
 
-def objects_in(samples: Samples) -> dict[bytes, ObjectFacts]:
+def objects_in(samples: Samples) -> Objects:
     """Describe the sampled keys that hold Kubernetes objects."""
     found = (
         (key, facts_of(key, decode(value)))
         for key, values in samples.items()
         if (value := newest(values))
     )
-    return {key: facts for key, facts in found if facts}
+    return with_roots({key: facts for key, facts in found if facts})
 
 
-def find_groups(keys: Keys, objects: dict[bytes, ObjectFacts]) -> list[Group]:
+def find_groups(keys: Keys, objects: Objects) -> list[Group]:
     """Return the groups among sorted keys. They do not overlap, and need not cover every key."""
     size_min = SHARE_MIN * sum([history.size for _, history in keys])
-    groups: list[Keys] = []
+    resources = sorted({facts.resource for facts in objects.values()}, reverse=True)
+    groups = _incidents(keys, resources, objects, size_min)
+    taken = {key for group in groups for key, _ in group}
     by_habit: defaultdict[Habit, Keys] = defaultdict(list)
     for item in keys:
-        history = item[1]
+        key, history = item
+        if key in taken and history.keys == 1:
+            continue
         if history.size >= size_min and history.keys == 1 and history.puts > 2:
             groups.append([item])
         else:
             by_habit[habit_of(history)].append(item)
-    resources = sorted({facts.resource for facts in objects.values()}, reverse=True)
     for habit, items in by_habit.items():
-        for resource in resources:  # In reverse, so that a nested prefix comes first.
-            start = bisect_left(items, resource, key=itemgetter(0))
-            end = bisect_left(items, resource[:-1] + b"0", key=itemgetter(0))
-            groups += _by_origin(items[start:end], objects, habit, size_min)
-            del items[start:end]
+        for part in take_resources(items, resources):
+            groups += _by_origin(part, objects, habit, size_min)
         groups += _by_prefix(items, size_min)
     return [Group(items, objects) for items in groups]
+
+
+def under(keys: Keys, prefix: bytes) -> slice:
+    """Return where the keys with a prefix are among sorted keys."""
+    start = bisect_left(keys, prefix, key=itemgetter(0))
+    return slice(start, bisect_right(keys, prefix, start, key=lambda item: item[0][: len(prefix)]))
+
+
+def take_resources(keys: Keys, resources: list[bytes]) -> Iterator[Keys]:
+    """Remove and yield the keys of each resource. A nested prefix must precede its parent."""
+    for resource in resources:
+        place = under(keys, resource)
+        yield keys[place]
+        del keys[place]
+
+
+def _incidents(keys: Keys, resources: list[bytes], objects: Objects, size_min: float) -> list[Keys]:
+    """Return one group per resource for each root whose busy objects are large enough together."""
+    busy = [
+        (key, history)
+        for key, history in keys
+        if history.live_size and history.keys == 1 and history.revisions >= BUSY_REVISIONS
+    ]
+    by_root: defaultdict[Owner, dict[bytes, Keys]] = defaultdict(dict)
+    for part in take_resources(busy, resources):
+        for facts, items in _with_neighbors(part, objects):
+            if facts:
+                by_root[facts.root].setdefault(facts.resource, []).extend(items)
+    return [
+        items
+        for parts in by_root.values()
+        if len(parts) > 1 and sum(combined(each).size for each in parts.values()) >= size_min
+        for items in parts.values()
+    ]
 
 
 def _take_large(places: dict[T, Keys], size_min: float, keys_min: int = 1) -> list[Keys]:
@@ -162,9 +213,7 @@ def _take_large(places: dict[T, Keys], size_min: float, keys_min: int = 1) -> li
     return [places.pop(place) for place in large]
 
 
-def _by_origin(
-    keys: Keys, objects: dict[bytes, ObjectFacts], habit: Habit, size_min: float
-) -> list[Keys]:
+def _by_origin(keys: Keys, objects: Objects, habit: Habit, size_min: float) -> list[Keys]:
     """Group the objects of one resource. A place is a tuple; dropping its last item widens it."""
     places: dict[Place, Keys] = defaultdict(list)
     for facts, items in _with_neighbors(keys, objects):
@@ -185,9 +234,7 @@ def _by_origin(
     return groups
 
 
-def _with_neighbors(
-    keys: Keys, objects: dict[bytes, ObjectFacts]
-) -> Iterator[tuple[ObjectFacts | None, Keys]]:
+def _with_neighbors(keys: Keys, objects: Objects) -> Iterator[tuple[ObjectFacts | None, Keys]]:
     """Split sorted keys into runs that each resemble one sampled object.
 
     Objects of one origin have similar names. So the keys between two samples are divided where two

@@ -1,18 +1,18 @@
-"""What a Kubernetes object says about its origin and its state, and how to stop a pile-up.
+"""What a Kubernetes object says about its origin and its state.
 
 The rules read fields that all kinds share, or that follow the API conventions, so they also work
-for custom resources. Knowledge about particular kinds only adds better names and advice.
+for custom resources. Knowledge about particular kinds only adds better names.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from itertools import islice
+from collections.abc import Iterator, Mapping
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from esker.objects.display import one_line
-from esker.objects.secrets import hide
+from esker.objects.secrets import hide_name, is_harmless
 from esker.objects.values import Decoded, at, items_at, text_at
 
 HELM = "Helm release"
@@ -33,6 +33,9 @@ _END_TIMES = ("completionTime", "completionTimestamp", "finishedAt", "endTime")
 _LEADER_ANNOTATION = "control-plane.alpha.kubernetes.io/leader"
 _ENCRYPTED_KINDS = {"secrets": "Secret", "configmaps": "ConfigMap"}
 _NAME_MAX = 253
+_REFERENCES_MAX = 50
+_CHAIN_MAX = 6
+"""Owner references can form a cycle."""
 
 
 class Owner(NamedTuple):
@@ -51,9 +54,14 @@ class ObjectFacts(NamedTuple):
       fixed part of the name.
     - `creator`, `writer`: the first and the last field manager; for an Event, its source.
     - `state`: why the object is no longer in use, such as `Evicted`; empty if it is.
-    - `subject`: what an Event is about, or the finalizers that hold a terminating object.
+    - `finalizers`: those that hold a terminating object.
+    - `references`: what an Event is about, or some of the Pods behind an endpoint.
+    - `labels`: the names of some labels. Their values may be secrets.
+    - `written`: when a field manager last changed it, in RFC 3339.
+    - `is_generated`: the API server chose its name, so its creator may never look for it again.
     - `has_ttl`: it is set to be deleted some time after it finishes.
     - `is_heartbeat`: it exists to be rewritten every few seconds.
+    - `root`: what it ultimately depends on, or else the object itself. See `with_roots`.
     """
 
     resource: bytes
@@ -65,11 +73,14 @@ class ObjectFacts(NamedTuple):
     creator: str = ""
     writer: str = ""
     state: str = ""
-    subject: str = ""
+    finalizers: str = ""
+    references: tuple[Owner, ...] = ()
     labels: tuple[str, ...] = ()
+    written: str = ""
+    is_generated: bool = False
     has_ttl: bool = False
     is_heartbeat: bool = False
-    is_encrypted: bool = False
+    root: Owner = Owner()
 
 
 def facts_of(key: bytes, decoded: Decoded) -> ObjectFacts | None:
@@ -85,19 +96,23 @@ def facts_of(key: bytes, decoded: Decoded) -> ObjectFacts | None:
     managers = _managers(data) or [""]
     labels = at(data, "metadata", "labels")
     labels = labels if isinstance(labels, dict) else {}
-    shown_labels = hide(b"", Decoded("json", dict(islice(labels.items(), 20))))
+    generate_name = _text(text_at(data, "metadata", "generateName"))
+    times = (text_at(entry, "time") for entry in items_at(data, "metadata", "managedFields"))
     facts = ObjectFacts(
         directory.removesuffix(b"/" + namespace.encode()) + b"/",
         kind,
         namespace,
         _qualified(namespace, name),
-        _stem(_text(text_at(data, "metadata", "generateName")) or name),
+        _stem(generate_name or name),
         _owner(data, namespace, name, labels),
         managers[0],
         managers[-1],
         _state(data, labels),
         ", ".join(_text(str(each)) for each in items_at(data, "metadata", "finalizers")[:3]),
-        tuple(_text(f"{label}={value}") for label, value in shown_labels.items()),
+        tuple(islice(_endpoint_targets(data), _REFERENCES_MAX)),
+        tuple(_text(hide_name(label)) for label in islice(labels, 20)),
+        max((each for each in times if is_harmless(each, (), is_object=False)), default=""),
+        bool(generate_name),
         at(data, "spec", "ttlSecondsAfterFinished") is not None
         or at(data, "spec", "ttlStrategy") is not None,
         kind == "Lease"
@@ -123,21 +138,40 @@ def _from_key(directory: bytes, name: str) -> ObjectFacts:
         _stem(name),
         _owner({}, namespace, name, {}),
         is_heartbeat=resource == "leases",
-        is_encrypted=True,
     )
 
 
 def _event(facts: ObjectFacts, data: Any) -> ObjectFacts:
     reported = ("source", "component"), ("reportingComponent",), ("reportingController",)
     source = _text(next(filter(None, (text_at(data, *path) for path in reported)), facts.creator))
-    about = at(data, "involvedObject") or at(data, "regarding")
-    name = _qualified(text_at(about, "namespace"), text_at(about, "name"))
     return facts._replace(
-        origin=_text(text_at(data, "reason")),
+        origin=_reason(data, "reason"),
         creator=source,
         writer=source,
-        subject=_text(f"{text_at(about, 'kind')} {name}".strip()),
+        references=(_reference(at(data, "involvedObject") or at(data, "regarding")),),
     )
+
+
+def _reference(reference: Any) -> Owner:
+    name = _qualified(text_at(reference, "namespace"), text_at(reference, "name"))
+    return Owner(_text(text_at(reference, "kind")), _text(name))
+
+
+def _endpoint_targets(data: Any) -> Iterator[Owner]:
+    """Yield the Pods behind Endpoints or an EndpointSlice."""
+    subsets = items_at(data, "subsets")
+    lists = [
+        items_at(each, name) for each in subsets for name in ("notReadyAddresses", "addresses")
+    ]
+    for address in chain(items_at(data, "endpoints"), *lists):
+        if target := at(address, "targetRef"):
+            yield _reference(target)
+
+
+def _reason(data: Any, *path: str) -> str:
+    """Return a field that should be one CamelCase word, or "" if it is anything else."""
+    reason = text_at(data, *path)
+    return reason if is_harmless(reason, path, is_object=True) else ""
 
 
 def _managers(data: Any) -> list[str]:
@@ -176,7 +210,7 @@ def _state(data: Any, labels: Mapping[str, Any]) -> str:
         return "scaled to zero"
     phase = text_at(data, "status", "phase") or text_at(data, "status", "state")
     if phase.capitalize() in _FINAL_STATES or phase in _FINAL_STATES:
-        return _text(text_at(data, "status", "reason") or phase)
+        return _reason(data, "status", "reason") or phase
     for condition in items_at(data, "status", "conditions"):
         if text_at(condition, "type") in _FINAL_STATES and at(condition, "status") == "True":
             return text_at(condition, "type")
@@ -209,37 +243,23 @@ def plural(kind: str) -> str:
     return re.sub(r"(?<![aeiou])y$", "ie", kind.removesuffix("s")) + "s"
 
 
-def pile_remedy(facts: ObjectFacts) -> str:
-    """Return how to stop objects like this one from piling up."""
-    who = facts.creator or "the client that creates them"
-    if facts.state == TERMINATING:
-        return f"Repair the controller behind the finalizer {facts.subject}, or remove it."
-    if facts.owner.kind == HELM:
-        return "Upgrade with --history-max, which also deletes the old releases."
-    if facts.kind == "Event":
-        return (
-            f"Fix what {who} reports, or turn its Events off. A shorter --event-ttl on the API"
-            " server limits the damage."
-        )
-    if facts.kind.endswith("Report"):
-        return f"Have {who} keep fewer or smaller reports, or store them outside etcd."
-    if facts.kind == "CertificateSigningRequest":
-        return f"Find out why {who} keeps requesting certificates, and whether they are approved."
-    if not facts.state:
-        return f"Check that {who} deletes them when they are no longer needed."
-    if facts.has_ttl:
-        return "Delete them. They already have a TTL, so shorten it or check its controller."
-    by_owner = facts.owner.kind == "CronJob" or facts.kind == "Pod"
-    remedy = _FINISHED.get(facts.owner.kind if by_owner else "") or _FINISHED.get(facts.kind)
-    return f"Delete them, and {remedy or f'have {who} delete the ones that are finished'}."
+def with_roots(objects: Mapping[bytes, ObjectFacts]) -> dict[bytes, ObjectFacts]:
+    """Fill in the `root` of each object.
 
+    This follows owners, an Event's subject, and the Pods behind Endpoints and EndpointSlices.
+    """
+    by_name = {Owner(facts.kind, facts.name): facts for facts in objects.values()}
 
-_FINISHED = {
-    "CronJob": "lower the CronJob's successfulJobsHistoryLimit and failedJobsHistoryLimit",
-    "Job": "set ttlSecondsAfterFinished on the Jobs",
-    "Pod": "find out why they end; the controller manager keeps 12,500 of them by default"
-    " (--terminated-pod-gc-threshold)",
-    "ReplicaSet": "lower the Deployment's revisionHistoryLimit",
-    "Workflow": "set ttlStrategy and podGC on the Workflows",
-}
-"""How to limit finished objects, by their kind or by the kind of a Pod's owner."""
+    def parent(facts: ObjectFacts) -> Owner:
+        known = (each for each in facts.references if each in by_name)
+        return next(known, facts.owner)
+
+    found = {}
+    for key, facts in objects.items():
+        root, above = Owner(facts.kind, facts.name), parent(facts)
+        for _ in range(_CHAIN_MAX):
+            if not above.kind:
+                break
+            root, above = above, parent(by_name[above]) if above in by_name else Owner()
+        found[key] = facts._replace(root=root)
+    return found

@@ -69,14 +69,14 @@ def tree(keys: Keys, prefix: bytes = b"") -> Prefix:
     """Build the tree of the keys under `prefix`. The keys must be sorted."""
     if prefix:
         keys = [item for item in keys if item[0].startswith(prefix)]
-    root = _node(prefix, keys) if len(keys) > 1 else summed(prefix, keys)
+    root = node_of(prefix, keys) if len(keys) > 1 else summed(prefix, keys)
     if len(keys) == 1:
-        root.parts = [_node(prefix, keys)]
+        root.parts = [node_of(prefix, keys)]
     _split(root, keys, root.size, DEPTH_MAX)
     return root
 
 
-def _node(prefix: bytes, keys: Keys) -> Prefix:
+def node_of(prefix: bytes, keys: Keys) -> Prefix:
     """Return a childless node that is named after all the segments that its keys share, since a
     level with a single child adds nothing.
     """
@@ -95,16 +95,16 @@ def _split(node: Prefix, keys: Keys, total: int, depth: int) -> None:
     """Recursively add the children of `node`, whose keys are `keys`, in a tree of `total` bytes."""
     if depth == 0 or len(keys) < 2 or node.size < total * SHARE_MIN:
         return
-    groups = _groups(node.prefix, keys)
+    groups = children(node.prefix, keys)
     sizes = {prefix: sum([each.size for _, each in items]) for prefix, items in groups.items()}
     for rank, prefix in enumerate(nlargest(_LISTED_MAX, sizes, sizes.__getitem__)):
         if rank >= CHILDREN and sizes[prefix] < total * VISIBLE_SHARE:
             break
-        node.parts.append(_node(prefix, groups[prefix]))
+        node.parts.append(node_of(prefix, groups[prefix]))
         _split(node.parts[-1], groups[prefix], total, depth - 1)
 
 
-def _groups(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
+def children(prefix: bytes, keys: Keys) -> dict[bytes, Keys]:
     """Group keys by their next segment. If there is no separator, return only the largest keys,
     one per group.
     """
@@ -144,14 +144,3 @@ def _separators(suffixes: list[bytes]) -> list[bytes]:
     counts = {each: sum(each in suffix for suffix in suffixes) for each in SEPARATORS}
     frequent = [each for each in SEPARATORS if 4 * counts[each] >= len(suffixes)]
     return sorted(frequent, key=lambda each: -counts[each])
-
-
-def common(keys: Keys, share: float = 0.9) -> Prefix:
-    """Return the longest prefix that holds at least `share` of the bytes; for one key, that key."""
-    found = tree(keys)
-    threshold = found.size * share
-    while found.parts and found.parts[0].size >= threshold:
-        found = found.parts[0]
-    if len(keys) == 1:
-        found.prefix = keys[0][0]
-    return found

@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from heapq import nlargest
 
 import msgspec
 
-from esker.analyzer.causes import Judge
-from esker.analyzer.findings import (
-    DELETE_OR_RAISE,
-    NEAR_QUOTA_SHARE,
-    NO_ACTION,
-    Cause,
-    FileFacts,
-    Finding,
-)
+from esker.analyzer.causes import key_findings
+from esker.analyzer.database import Database
+from esker.analyzer.findings import Cause, FileFacts, Finding
+from esker.analyzer.owners import Row, owner_tables
 from esker.analyzer.pages import page_findings
-from esker.analyzer.prefixes import Keys, Prefix, summed, tree
+from esker.analyzer.prefixes import Keys, Prefix, tree
 from esker.analyzer.samples import Samples
-from esker.node.runtime.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
+from esker.analyzer.verdict import Situation, Verdict, verdict_on
 
 TOP_KEYS = 10
 PAGE_BYTES = 4096
@@ -56,18 +50,23 @@ class TopKey(msgspec.Struct):
 class SpaceReport(msgspec.Struct):
     """A report on what fills a database.
 
-    - `status`: sentences about the quota and the alarms, as far as they are known.
-    - `findings`: largest first, then the remainders. Their sizes add up to the size of the file.
+    - `findings`: those that need attention, the normal ones, and the remainders, each largest
+      first. Their sizes add up to the size of the file.
+    - `resources`, `namespaces`: empty unless the database has Kubernetes objects.
+    - `written`: the newest time in those objects, in RFC 3339.
     """
 
     facts: FileFacts
     sums: Sum
     revisions: int
     keys: int
-    status: list[str]
+    verdict: Verdict
     findings: list[Finding]
     tree: Prefix
     top_keys: list[TopKey]
+    resources: list[Row]
+    namespaces: list[Row]
+    written: str
 
     @property
     def compaction_frees(self) -> int:
@@ -88,7 +87,18 @@ class SpaceReport(msgspec.Struct):
 
 def make_report(keys: Keys, samples: Samples, facts: FileFacts, prefix: bytes) -> SpaceReport:
     """Build the report from sorted histories. The tree and top keys are restricted to `prefix`."""
-    total = summed(b"", keys)
+    database = Database(keys, samples, facts)
+    total = database.total
+    findings = [*key_findings(database), *page_findings(facts, total.size)]
+    findings.sort(key=lambda each: (each.normal, each.cause in _REMAINDERS, -each.size))
+    situation = Situation(
+        facts,
+        live=total.live_size,
+        history=total.old_size,
+        old_revisions=total.revisions - total.keys + total.deletes,
+        culprits=[each for each in findings if not each.normal],
+        is_kubernetes=2 * len(database.objects) > len(samples),
+    )
     deleted = sum([history.size for _, history in keys if not history.live_size])
     shown = [item for item in keys if item[0].startswith(prefix)] if prefix else keys
     top = nlargest(
@@ -106,32 +116,10 @@ def make_report(keys: Keys, samples: Samples, facts: FileFacts, prefix: bytes) -
         ),
         total.revisions,
         total.keys,
-        list(_status(facts)),
-        _findings(keys, samples, facts, total.size),
+        verdict_on(situation),
+        findings,
         tree(shown, prefix),
         [TopKey(key, each.size, each.old_size, each.revisions) for key, each in top],
+        *owner_tables(database),
+        max((each.written for each in database.objects.values()), default=""),
     )
-
-
-def _findings(keys: Keys, samples: Samples, facts: FileFacts, row_bytes: int) -> list[Finding]:
-    found = [*Judge(keys, samples, facts).findings(), *page_findings(facts, row_bytes)]
-    found.sort(key=lambda each: (each.normal and each.cause in _REMAINDERS, -each.size))
-    if found and facts.is_full and all(each.normal for each in found):
-        # Nobody is at fault, but something has to be done, and the largest part is where to start.
-        remedy = DELETE_OR_RAISE if found[0].remedy == NO_ACTION else found[0].remedy
-        found[0] = found[0]._replace(normal=False, remedy=remedy)
-    return found
-
-
-def _status(facts: FileFacts) -> Iterator[str]:
-    usage, quota = facts.quota_usage, facts.settings.quota
-    if "NOSPACE" in facts.alarms:
-        yield "The NOSPACE alarm is active, so the cluster rejects writes."
-    if "CORRUPT" in facts.alarms:
-        yield "The CORRUPT alarm is active: the members' data differs."
-    if quota and quota < NO_QUOTA_BYTES:
-        share = usage / quota
-        yield f"{human_bytes(usage)} of the {human_bytes(quota)} quota is used ({share:.0%})."
-    elif not quota and usage >= NEAR_QUOTA_SHARE * DEFAULT_QUOTA_BYTES:
-        default = human_bytes(DEFAULT_QUOTA_BYTES)
-        yield f"{human_bytes(usage)} is used. The quota is unknown here; the default is {default}."

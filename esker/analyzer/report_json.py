@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from esker.analyzer.prefixes import Prefix
 from esker.analyzer.report import SpaceReport
+from esker.analyzer.verdict import Verdict
 from esker.analyzer.wording import text_of
 
 
@@ -13,9 +16,9 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
     """Convert the report to JSON-compatible values."""
     sums, facts = report.sums, report.facts
     return {
+        "verdict": verdict_json(report.verdict),
         "quota": facts.settings.quota,
         "alarms": list(facts.alarms),
-        "status": report.status,
         "file": sums.file,
         "live": sums.live,
         "history": sums.history,
@@ -27,6 +30,9 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
         "first_revision": facts.first_revision,
         "last_revision": facts.last_revision,
         "compact_revision": facts.compact_revision,
+        "written": report.written,
+        "compacts_by_space": facts.compacts_by_space,
+        "assumed_quota": facts.quota,
         "revisions": report.revisions,
         "keys": report.keys,
         "findings": [
@@ -39,7 +45,7 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
                 "evidence": list(finding.evidence),
                 "compaction_helps": finding.compaction_helps,
                 "compaction_frees": finding.freed,
-                "remedy": finding.remedy,
+                "remedy": "" if finding.normal else finding.remedy,
                 "normal": finding.normal,
                 "writes": finding.writes,
                 "first_revision": finding.first,
@@ -57,7 +63,14 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
             }
             for key in report.top_keys
         ],
+        "resources": msgspec.to_builtins(report.resources),
+        "namespaces": msgspec.to_builtins(report.namespaces),
     }
+
+
+def verdict_json(verdict: Verdict) -> dict[str, str]:
+    severity = verdict.severity.name.lower() if verdict.severity else "none"
+    return verdict._asdict() | {"severity": severity, "fix": verdict.fix.value}
 
 
 def _tree(node: Prefix) -> dict[str, Any]:

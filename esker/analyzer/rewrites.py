@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple, TypeVar
 
 from esker.analyzer.samples import Samples
-from esker.objects.changes import Item, Path, Revision, path_text, reordered_part
-from esker.objects.display import leaf_text
+from esker.objects.changes import Revision, path_text, reordered_part
+from esker.objects.values import Item, Path
 
 COMPARED_MAX = 200
 COMPARED_BYTES_MAX = 4 << 20
@@ -17,7 +18,7 @@ FREQUENT_SHARE = 0.2
 """A field that changes in this fraction of the rewrites is worth naming."""
 FIGHT_SHARE = 0.1
 """A contested field needs only this fraction: each change causes several writes of the status."""
-_SHOWN_LENGTH_MAX = 24
+_IS_SHOWN = re.compile(r"[^<]{1,24}").fullmatch
 
 T = TypeVar("T")
 
@@ -26,7 +27,7 @@ class Flapping(NamedTuple):
     """A field that keeps returning to earlier values.
 
     - `field`: empty if the values have no fields.
-    - `values`: for display; empty if they are long or many.
+    - `values`: for display; empty if they are hidden, long or many.
     - `share`: the fraction of the rewrites that change it.
     """
 
@@ -39,7 +40,7 @@ class Flapping(NamedTuple):
 class Rewrites:
     """Statistics on the rewrites of some keys.
 
-    - `compared`: the number of rewrites that were examined.
+    - `compared`: the number of rewrites that were examined, of `keys` keys.
     - `unchanged`, `reordered`: those that stored the same value, or its parts in another order.
     - `reordered_part`: what the last of the reordered ones changed.
     - `growth`: the bytes by which they enlarged the values, in total.
@@ -50,7 +51,7 @@ class Rewrites:
     """
 
     def __init__(self, keys: Iterable[bytes], samples: Samples) -> None:
-        self.compared = self.unchanged = self.reordered = self.growth = self._size = 0
+        self.keys = self.compared = self.unchanged = self.reordered = self.growth = self._size = 0
         self.reordered_part = ""
         self.formats: Counter[str] = Counter()
         self._changes: Counter[Path] = Counter()
@@ -65,13 +66,14 @@ class Rewrites:
         for _, key in sorted((index * 0.618 % 1, key) for index, key in enumerate(rewritten)):
             if self.compared >= COMPARED_MAX or self._size >= COMPARED_BYTES_MAX:
                 break
-            self._add(key, samples[key])
+            self._add(samples[key])
 
-    def _add(self, key: bytes, values: list[bytes | None]) -> None:
+    def _add(self, values: list[bytes | None]) -> None:
+        self.keys += 1
         before: Revision | None = None
         earlier: defaultdict[Path, list[object]] = defaultdict(list)
         for value in values:
-            revision = None if value is None else Revision(key, value)
+            revision = None if value is None else Revision(value)
             if before is not None and revision is not None:
                 self._compare(before, revision, earlier)
             before = revision
@@ -103,8 +105,10 @@ class Rewrites:
             self._chances[path] += bool(earlier[exact])
             self._returns[path] += new in earlier[exact]
             earlier[exact].append(old)
-            if path and len(self._values[path]) < 4:
-                self._values[path].update(dict.fromkeys(map(leaf_text, (old, new))))
+            if len(self._values[path]) < 4:
+                self._values[path].update(
+                    dict.fromkeys(revision.show(v, exact) for v in (old, new))
+                )
 
     @property
     def writers(self) -> list[str]:
@@ -124,6 +128,10 @@ class Rewrites:
         )
         return list(map(path_text, named)), is_complete
 
+    def returns(self, field: str) -> int:
+        """Return how often a field went back to an earlier value."""
+        return sum(count for path, count in self._returns.items() if path_text(path) == field)
+
     def flapping(self) -> Flapping | None:
         """Return the field that changes back and forth, preferring one with several writers.
 
@@ -136,7 +144,7 @@ class Rewrites:
             is_main = is_main and self._changes[path] >= FREQUENT_SHARE * self.compared
             if 3 * self._returns[path] > 2 * self._chances[path] and (is_main or writers[1:]):
                 values = list(self._values[path])
-                is_short = len(values) < 4 and all(len(v) <= _SHOWN_LENGTH_MAX for v in values)
+                is_short = len(values) < 4 and all(map(_IS_SHOWN, values))
                 share = self._changes[path] / self.compared
                 found.append(Flapping(path_text(path), values if is_short else [], writers, share))
         return max(found, key=lambda each: len(each.writers) > 1, default=None)
@@ -144,7 +152,9 @@ class Rewrites:
 
 def _general(path: Path) -> Path:
     """Drop list indexes, so that the same field of different items counts as one."""
-    return tuple(Item() if isinstance(part, Item) and part.isdecimal() else part for part in path)
+    return tuple(
+        Item() if isinstance(part, Item) and part.label.isdecimal() else part for part in path
+    )
 
 
 def _frequent(counts: Counter[T], total: int, share: float = FREQUENT_SHARE) -> list[T]:

@@ -72,6 +72,7 @@ class Source(Protocol):
     - `leases`: TTL in seconds by lease ID.
     - `other_tables`: bytes in used pages outside the key table; `lease_table` is a part of that.
     - `alarms`: the names of the active alarms, sorted.
+    - `is_from_esker`: esker has written it at some time. Its snapshots are in etcd's format.
     """
 
     compact_revision: int
@@ -79,6 +80,7 @@ class Source(Protocol):
     other_tables: int
     lease_table: int
     alarms: list[str]
+    is_from_esker: bool
 
     @property
     def size(self) -> int:
@@ -101,6 +103,7 @@ class EtcdFile:
         self._file = file = BboltFile(data)
         meta = dict(row for leaf in file.leaves(b"meta") for row in leaf.rows)
         self.compact_revision = int(_MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0])
+        self.is_from_esker = any(name.startswith(b"esker") for name in file.buckets)
         pages_before = file.pages_read
         self.leases = {
             int.from_bytes(key, "big", signed=True): varint(found[1])
@@ -138,6 +141,7 @@ class EskerFile:
     """An esker snapshot or a member's database, read in batches of `rows`."""
 
     def __init__(self, environment: lmdb.Environment, half: Half | None, rows: int) -> None:
+        self.is_from_esker = True
         self._rows = rows
         self._half = half
         self._environment = environment

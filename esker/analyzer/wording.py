@@ -2,33 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
+from esker.analyzer.database import Database
 from esker.analyzer.findings import counted
-from esker.analyzer.groups import Group
+from esker.analyzer.groups import Group, combined
 from esker.analyzer.kubernetes import plural
 from esker.objects.changes import listed
 from esker.objects.display import one_line
 
 _KEY_LENGTH_MAX = 300
-_HINTS = (
-    (
-        rb"^/[^/]+/[^/]+/(members/|status$|optime/)",
-        "Patroni does this every loop_wait seconds by design, so keep the history compacted.",
-    ),
-    (
-        rb"/data_plane/server_info/",
-        "Raise report_ttl of APISIX's server-info plugin, or disable the plugin.",
-    ),
-    (
-        rb"/sys/(expire|token)/",
-        "Vault stores every token and lease until it expires: lower their TTLs, reuse tokens or"
-        " issue batch tokens, and revoke the old ones through Vault.",
-    ),
-)
-"""Better remedies for well-known applications, by key prefix."""
 
 
 def text_of(key: bytes) -> str:
@@ -37,30 +22,35 @@ def text_of(key: bytes) -> str:
     return one_line(text, len(text))
 
 
-def application_hint(prefix: bytes) -> str:
-    return next((hint for pattern, hint in _HINTS if re.search(pattern, prefix)), "")
-
-
-def subject(group: Group) -> str:
-    """Name a group, as in `The key /a`, `12 keys under /b/` or `40 Pods of Job ci/build`."""
+def subject(group: Group, database: Database) -> str:
+    """Name a group, as in `The key /a`, `12 keys under /b/` or `4 of 40 Pods of Job ci/build`."""
     keys = group.total.keys
     if not group.objects:
         where = one_line(text_of(group.prefix), _KEY_LENGTH_MAX)
         if keys == 1:
             return f"The key {where}"
-        return f"{keys:,} keys " + (f"under {where}" if where else "without a common prefix")
-    kind = group.tally(lambda facts: facts.kind)[0][0]
+        number = _part_of(keys, combined(database.under(group.prefix)).keys)
+        return f"{number} keys " + (f"under {where}" if where else "without a common prefix")
+    example, kinds = group.objects[0], plural(group.kind)
     if keys == 1:
-        return f"{kind} {group.objects[0].name}"
-    reason = group.usual(lambda facts: facts.origin) if kind == "Event" else None
-    name = f"{keys:,} {reason} Events" if reason else counted(keys, kind, plural(kind))
-    owner = group.usual(lambda facts: facts.owner)
+        return f"{group.kind} {example.name}"
+    namespace = group.common(lambda facts: facts.namespace)
+    scope = example.resource + (f"{namespace}/".encode() if namespace else b"")
+    neighbors = database.under(scope)
+    owner = group.common(lambda facts: facts.owner)
     if owner and owner.kind:
-        return f"{name} of {owner.kind} {owner.name}"
-    namespaces = [each for each, _ in group.tally(lambda facts: facts.namespace) if each]
-    if not namespaces:
-        return name
-    return f"{name} in {listed(namespaces) if len(namespaces) < 3 else 'several namespaces'}"
+        # Only the sampled ones are known to have this owner.
+        known = (database.objects.get(key) for key, _ in neighbors)
+        owned = sum(facts.owner == owner for facts in known if facts)
+        return f"{_part_of(keys, owned)} {kinds} of {owner.kind} {owner.name}"
+    where = f" in {namespace}" if namespace else ""
+    if group.kind == "Event" and (reason := group.common(lambda facts: facts.origin)):
+        return f"{keys:,} {reason} Events{where}"
+    return f"{_part_of(keys, combined(neighbors).keys)} {kinds}{where}"
+
+
+def _part_of(part: int, whole: int) -> str:
+    return f"{part:,} of {whole:,}" if whole > part else f"{part:,}"
 
 
 def origins(group: Group) -> Iterator[str]:
@@ -74,14 +64,15 @@ def origins(group: Group) -> Iterator[str]:
     if len(group.objects) < group.total.keys:
         yield f"The details are estimated from {counted(len(group.objects), 'sample')}."
     namespaces = group.tally(lambda facts: facts.namespace)
-    if len(namespaces) > 2:
+    if len(namespaces) > 1:
         yield f"By namespace: {_ranking(namespaces)}."
     if group.objects[0].kind == "Event":
-        if not group.usual(lambda facts: (facts.origin, facts.creator)):
+        if not group.common(lambda facts: (facts.origin, facts.creator)):
             yield f"By reason: {_ranking(group.tally(lambda f: f'{f.origin} from {f.creator}'))}."
-        yield f"They are about {_ranking(group.tally(lambda facts: facts.subject))}."
+        subjects = group.tally(lambda facts: " ".join(chain(*facts.references)))
+        yield f"They are about {_ranking(subjects)}."
         return
-    owner = group.usual(lambda facts: facts.owner)
+    owner = group.common(lambda facts: facts.owner)
     if owner is None:
         owners = group.tally(lambda facts: " ".join(facts.owner).strip())
         yield f"By owner: {_ranking(owners)}."
@@ -94,7 +85,7 @@ def _without_owner(group: Group) -> Iterator[str]:
     shared = [label for label, count in counts.items() if 10 * count >= 9 * len(group.objects)]
     yield f"They have no owner, and names such as {group.objects[0].name}."
     if shared:
-        yield f"They are labeled {listed(shared)}."
+        yield f"Their labels include {listed(shared)}."
 
 
 def _ranking(counts: Sequence[tuple[str, int]]) -> str:

@@ -319,7 +319,7 @@ class Catalog:
         )
         return BackupError(
             f"{what} is outside the backup, which covers {covered or 'nothing'}."
-            " Without --to, you get the latest point"
+            " Give a time or revision in that range"
         )
 
 

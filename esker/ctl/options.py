@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import getpass
 import os
+import re
 import sys
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from decimal import Decimal
 from functools import wraps
 from typing import Any, NoReturn
 
@@ -74,6 +76,24 @@ def single_arg(args: Sequence[str], message: str) -> str:
     if len(args) != 1:
         fail(message, BAD_ARGUMENTS)
     return args[0]
+
+
+_SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
+_POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
+
+
+def parse_size(size: str) -> int:
+    """Parse a size into bytes, or fail.
+
+    >>> [parse_size(size) for size in ("4GiB", "4G", "4GB", "1.5 MiB", "7000000")]
+    [4294967296, 4294967296, 4000000000, 1572864, 7000000]
+    """
+    found = _SIZE.fullmatch(size.strip())
+    if found is None:
+        fail(f"{size!r} is not a size such as 4GiB, 500MB or 4294967296", BAD_ARGUMENTS)
+    unit = found["unit"].lower()
+    base = 1000 if re.fullmatch("[kmgt]b", unit) else 1024
+    return int(Decimal(found["number"]) * base ** _POWERS[unit[:1].replace("b", "")])
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]

@@ -12,22 +12,22 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from esker.doctor.facts import FULL_IMMINENT_SECONDS, Headroom, MemberFacts, headroom
+from esker.doctor.facts import Headroom, MemberFacts, headroom
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
 from esker.node.runtime.durations import human_duration
 from esker.node.runtime.quantile import quantile, since
 from esker.node.runtime.sizes import human_bytes
+from esker.node.space import advice
+from esker.node.space.advice import (
+    FULL_FRACTION,
+    FULL_IMMINENT_SECONDS,
+    FULL_SOON_SECONDS,
+    HISTORY_MAX,
+    Severity,
+)
 
-FULL_FRACTION = 0.8
-"""Of the quota, not counting history that a member compacts as soon as it needs the room."""
 PREFIX_FULL_FRACTION = 0.8
-FULL_SOON_SECONDS = 24 * 3600
-FREE_FRACTION = 0.5
-FREE_BYTES = 64 << 20
-"""Less free space than this is not worth defragmenting."""
 LAG_MAX = 1000
-HISTORY_MAX = 10_000_000
-"""Revisions since the last compaction."""
 SLOW_FSYNC_SECONDS = 0.1
 QUOTA_MAX = 8 << 30
 """etcd's recommended maximum. Above it, a member takes minutes to start."""
@@ -35,18 +35,6 @@ QUOTA_MAX = 8 << 30
 Members = Sequence[MemberFacts]
 Samples = Sequence[tuple[MemberFacts, MemberFacts]]
 """Each member's earlier and current sample."""
-
-
-class Severity(Enum):
-    """How urgent a problem is. ADVICE needs no immediate action."""
-
-    CRITICAL = 0
-    WARNING = 1
-    ADVICE = 2
-
-    @property
-    def needs_operator(self) -> bool:
-        return self is not Severity.ADVICE
 
 
 class Check(Enum):
@@ -300,51 +288,45 @@ def _usage(member: MemberFacts) -> str:
     return f"{subject} uses {used} of the {human_bytes(member.quota)} quota"
 
 
-def _raise_quota(member: MemberFacts) -> str:
-    if member.is_esker:
-        return "raise the quota with `eskerctl quota SIZE`"
-    return "restart the members with a larger --quota-backend-bytes"
-
-
 def _make_room(member: MemberFacts) -> str:
+    raise_quota = _raise_quota(member)
     if member.compacts_by_space:
         return (
-            "History is compacted automatically, so look for live data: `eskerctl space` shows what"
-            f" fills the database. Delete keys, or {_raise_quota(member)}."
+            "History is compacted automatically, within seconds. If the database stays full, live"
+            f" data fills it: {raise_quota}. `eskerctl space` shows whose it is."
         )
     return (
         "Run `eskerctl space` to see what fills it, and `eskerctl space recover` to drop old"
-        f" history. If that is not enough, delete keys or {_raise_quota(member)}."
+        f" history. If that is not enough, {raise_quota}."
     )
+
+
+def _raise_quota(member: MemberFacts) -> str:
+    return advice.raise_quota(is_esker=member.is_esker, quota=max(member.quota, member.in_use))
 
 
 def _stop_growth(member: MemberFacts, room: Headroom) -> str:
     if member.compacts_by_space or 2 * room.live_growth_per_second > room.growth_per_second:
         return (
             "New keys are filling it, so compaction will not help. Find their writer with"
-            f" `eskerctl space` and stop it, or {_raise_quota(member)}."
+            f" `eskerctl space` and fix it, or {_raise_quota(member)}."
         )
     return f"Most of the growth is history; `eskerctl space` shows whose. {_compact(member)}"
 
 
 def _compact(member: MemberFacts) -> str:
-    if member.auto_compaction:
-        then = "lower --auto-compaction-retention"
-    elif member.is_esker:
-        then = "remove the --auto-compaction-* flags that disable automatic compaction"
-    elif member.is_compacted:
-        then = "make whatever compacts it (a client, or --auto-compaction-retention) keep less"
-    else:
-        then = "set --auto-compaction-retention if it is not set"
+    then = advice.keep_compacted(
+        is_esker=member.is_esker,
+        auto_compaction=member.auto_compaction,
+        was_compacted=member.is_compacted,
+    )
     return f"Compact now with `eskerctl space recover`, and {then}."
 
 
 def _fragmented(members: Members, crowded: Members) -> Iterator[Problem]:
     """`crowded` are etcd members whose file nears the quota, although their data does not."""
     sparse = crowded or [
-        member
-        for member in members
-        if member.size - member.in_use > max(FREE_BYTES, FREE_FRACTION * member.size)
+        each for each in members if advice.is_fragmented(size=each.size, in_use=each.in_use)
     ]
     if not sparse:
         return
@@ -352,12 +334,8 @@ def _fragmented(members: Members, crowded: Members) -> Iterator[Problem]:
     free, size = human_bytes(worst.size - worst.in_use), human_bytes(worst.size)
     if worst.compacts_by_space:
         solution = "A member defragments itself once it is quiet. `eskerctl defrag` does it now."
-    elif worst.is_esker:
-        solution = (
-            "Reclaim the disk space with `eskerctl defrag --cluster`; clients are not blocked."
-        )
     else:
-        solution = "Run `eskerctl defrag` on one member at a time: etcd blocks requests meanwhile."
+        solution = f"To shrink the file, {advice.defragment(is_esker=worst.is_esker)}."
     yield Problem(
         Check.FRAGMENTED,
         Severity.WARNING if crowded else Severity.ADVICE,
@@ -381,7 +359,7 @@ def _prefix_quotas(members: Members) -> Iterator[Problem]:
             Check.PREFIX_QUOTA,
             Severity.WARNING,
             f"The prefix {prefix} uses {usage}. Writes that exceed this quota are rejected.",
-            "Find its writer with `eskerctl top`. Delete keys there, or raise the limit with"
+            "Find its writer with `eskerctl top`, and have it store less. Or raise the limit with"
             " `eskerctl quota set`.",
         )
 

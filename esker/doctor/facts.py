@@ -9,8 +9,7 @@ from typing import NamedTuple
 from esker.node.runtime.durations import human_duration
 from esker.node.runtime.quantile import Buckets
 from esker.node.runtime.sizes import human_bytes
-
-FULL_IMMINENT_SECONDS = 3600
+from esker.node.space.advice import FULL_IMMINENT_SECONDS
 
 
 class PrefixLimit(NamedTuple):

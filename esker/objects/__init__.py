@@ -1,7 +1,8 @@
 """Makes stored values readable: Kubernetes objects, JSON and text.
 
-    bytes ──► decode ──► dicts and lists ──► hide secrets ──┬─► render: YAML, JSON or text
-              values.py, protobuf.py         secrets.py     └─► compare: which fields, by whom
+    bytes ──► decode ──► dicts and lists ──┬─► render: YAML, JSON or text ─────┬─► hide contents
+              values.py, protobuf.py,      └─► compare: which fields, by whom ─┘   secrets.py
+              cbor.py
 
 Values come from any client, so nothing here raises on bad input, and the work per value is bounded.
 A value that is malformed, too deeply nested or too complex counts as opaque bytes.
@@ -9,7 +10,6 @@ A value that is malformed, too deeply nested or too complex counts as opaque byt
 
 from esker.objects.changes import Comparison, compare
 from esker.objects.display import render
-from esker.objects.secrets import is_secret
 from esker.objects.values import Decoded, decode
 
-__all__ = ["Comparison", "Decoded", "compare", "decode", "is_secret", "render"]
+__all__ = ["Comparison", "Decoded", "compare", "decode", "render"]

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, zip_longest
 from typing import Any, Literal, NamedTuple
 
 from esker.objects.display import leaf_text, one_line
-from esker.objects.secrets import Hidden, hide
-from esker.objects.values import Decoded, at, decode, items_at, text_at
+from esker.objects.secrets import hide, hide_name, is_harmless
+from esker.objects.values import Decoded, Item, Path, at, decode, items_at, text_at
 
 CHANGES_MAX = 200
 """Only this many changed fields are reported."""
@@ -23,16 +24,12 @@ _BOOKKEEPING = frozenset(
     ("metadata", name) for name in ("managedFields", "generation", "resourceVersion")
 )
 """The API server changes these as a side effect of other changes."""
-_SEPARATORS = re.compile(r"[\s,;|&]+")
-_MISSING = Hidden(ABSENT, object())
+_SEPARATORS = re.compile(r"[\n,;|&] ?")
+_NAMES = ("name",), ("type",)
+_IDENTITIES = *_NAMES, ("id",), ("uid",), ("key",), ("targetRef", "name"), ("ip",), ("host",)
+"""Fields that tell the items of a list apart, in order of preference."""
+_MISSING = object()
 """Stands for a missing field. It equals no value, and is displayed as ABSENT."""
-
-
-class Item(str):
-    """A list item in a path: its name if the items have names, and otherwise its index."""
-
-
-Path = tuple[str, ...]
 
 
 class FieldChange(NamedTuple):
@@ -68,17 +65,28 @@ class Comparison(NamedTuple):
 class Revision:
     """A value that is decoded once, to be compared with its predecessor and its successor."""
 
-    def __init__(self, key: bytes, value: bytes, *, reveal: bool = False) -> None:
+    def __init__(self, value: bytes, *, reveal: bool = False) -> None:
         self.value = value
         self.decoded = decode(value)
-        self.data = self.decoded.data if reveal else hide(key, self.decoded)
+        self._reveal = reveal
 
     def differences(self, before: Revision) -> list[Difference]:
-        """Return what changed since `before`; nothing if at most the order of parts changed."""
+        """Return what changed since `before`; nothing if at most the order of parts changed.
+
+        The values are not hidden: display them with `show`.
+        """
         if self.value == before.value or _reordered_text(before.decoded, self.decoded):
             return []
-        ignored = _BOOKKEEPING if self.decoded.format == "kubernetes" else frozenset()
-        return list(islice(_differences(before.data, self.data, (), ignored), CHANGES_MAX))
+        found = _differences(before.decoded.data, self.decoded.data, (), self.decoded.is_object)
+        return list(islice(found, CHANGES_MAX))
+
+    def show(self, content: Any, path: Path = ()) -> str:
+        """Return a part of this value as one line, hidden unless this revision is revealed."""
+        if content is _MISSING:
+            return ABSENT
+        if not self._reveal:
+            content = hide(content, path, is_object=self.decoded.is_object)
+        return leaf_text(content)
 
     def writers(self, before: Revision, paths: Iterable[Path]) -> list[str]:
         """Return the field managers that changed these fields.
@@ -98,13 +106,13 @@ class Revision:
         return sorted(names - {""})
 
 
-def compare(key: bytes, before: bytes, after: bytes, *, reveal: bool = False) -> Comparison:
-    """Compare two values of a key. Secrets are hidden unless `reveal` is set. Never raises.
+def compare(before: bytes, after: bytes, *, reveal: bool = False) -> Comparison:
+    """Compare two values of a key. Contents are hidden unless `reveal` is set. Never raises.
 
-    >>> compare(b"k", b'{"a": {"b": 1}, "c": 3}', b'{"a": {"b": 2}, "c": 3}').changes
+    >>> compare(b'{"a": {"b": 1}, "c": 3}', b'{"a": {"b": 2}, "c": 3}').changes
     [FieldChange(path='a.b', old='1', new='2')]
     """
-    return compare_revisions(*(Revision(key, value, reveal=reveal) for value in (before, after)))
+    return compare_revisions(*(Revision(value, reveal=reveal) for value in (before, after)))
 
 
 def compare_revisions(old: Revision, new: Revision) -> Comparison:
@@ -115,12 +123,15 @@ def compare_revisions(old: Revision, new: Revision) -> Comparison:
     if not found:
         return Comparison("reordered", f"only {reordered_part(old, new)} changed", writers, [])
     if found[0].path:
-        changes = [FieldChange(path_text(path), leaf_text(a), leaf_text(b)) for path, a, b in found]
+        changes = [
+            FieldChange(path_text(path), old.show(before, path), new.show(after, path))
+            for path, before, after in found
+        ]
         fields = listed([change.path for change in changes])
         summary = f"{listed(writers)} changed {fields}" if writers else f"{fields} changed"
         return Comparison("updated", summary, writers, changes)
     if old.decoded.format == new.decoded.format == "text":
-        return Comparison("updated", "the text changed", [], _changed_lines(old.data, new.data))
+        return Comparison("updated", "the text changed", [], _changed_lines(old, new))
     sizes = f"{len(old.value):,} to {len(new.value):,} bytes"
     return Comparison("updated", f"the {new.decoded.format} value changed ({sizes})", [], [])
 
@@ -134,10 +145,12 @@ def reordered_part(old: Revision, new: Revision) -> str:
 
 def path_text(path: Path) -> str:
     """
-    >>> path_text(("status", "conditions", Item("Ready"), "reason"))
+    >>> path_text(("status", "conditions", Item("Ready", "Ready"), "reason"))
     'status.conditions[Ready].reason'
     """
-    text = "".join(f"[{part}]" if isinstance(part, Item) else f".{part}" for part in path)
+    text = "".join(
+        f"[{part.label}]" if isinstance(part, Item) else f".{hide_name(part)}" for part in path
+    )
     return one_line(text.removeprefix("."), 200)
 
 
@@ -150,34 +163,69 @@ def listed(words: Sequence[str], shown: int = 3) -> str:
     return " and ".join(filter(None, [", ".join(parts[:-1]), *parts[-1:]]))
 
 
-def _differences(old: Any, new: Any, path: Path, ignored: frozenset[Path]) -> Iterator[Difference]:
-    if (type(old) is type(new) and old == new) or path in ignored:
+def _differences(old: Any, new: Any, path: Path, is_object: bool) -> Iterator[Difference]:
+    if (type(old) is type(new) and old == new) or (is_object and path in _BOOKKEEPING):
         return
     if isinstance(old, list) and isinstance(new, list):
-        if len(old) == len(new) and _normalized(old) == _normalized(new):
-            return
-        old, new = _items(old, new)
+        for item, before, after in _aligned(old, new, path, is_object):
+            if before is _MISSING or after is _MISSING:
+                yield Difference((*path, item), before, after)
+            else:
+                yield from _differences(before, after, (*path, item), is_object)
+        return
     # Descend into a new or removed dict too: `labels.app` says more than `labels`.
-    elif isinstance(old, dict) and old and new is _MISSING:
+    if isinstance(old, dict) and old and new is _MISSING:
         new = {}
     elif isinstance(new, dict) and new and old is _MISSING:
         old = {}
     if isinstance(old, dict) and isinstance(new, dict):
         for name in old | new:
             pair = old.get(name, _MISSING), new.get(name, _MISSING)
-            yield from _differences(*pair, (*path, name), ignored)
+            yield from _differences(*pair, (*path, name), is_object)
     else:
         yield Difference(path, old, new)
 
 
-def _items(old: list[Any], new: list[Any]) -> tuple[dict[Item, Any], dict[Item, Any]]:
-    """Match list items by name if possible, so that one insertion is one change."""
-    for field in ("name", "type", "id"):
-        first, second = ({Item(text_at(x, field)): x for x in items} for items in (old, new))
-        if (len(first), len(second)) == (len(old), len(new)) and "" not in first | second:
-            return first, second
-    first, second = ({Item(index): x for index, x in enumerate(items)} for items in (old, new))
-    return first, second
+def _aligned(
+    old: list[Any], new: list[Any], path: Path, is_object: bool
+) -> Iterator[tuple[Item, Any, Any]]:
+    """Pair each item with its later version, so that an insertion or a move changes no others."""
+    for field in _IDENTITIES:
+        before, after = (_index_by(field, items) for items in (old, new))
+        if (len(before), len(after)) != (len(old), len(new)):
+            continue
+        for identity, index in (before | after).items():
+            is_named = is_object and field in _NAMES
+            is_named = is_named and is_harmless(identity, (*path, Item(), *field), is_object=True)
+            yield (
+                Item(str(identity), str(identity if is_named else index)),
+                old[before[identity]] if identity in before else _MISSING,
+                new[after[identity]] if identity in after else _MISSING,
+            )
+        return
+    removed, added = _unmatched(old, new), _unmatched(new, old)
+    if len(removed) == len(added):
+        for was, index in zip(removed, added, strict=True):
+            yield Item(str(index), str(index)), old[was], new[index]
+    else:
+        yield from ((Item(str(index), str(index)), old[index], _MISSING) for index in removed)
+        yield from ((Item(str(index), str(index)), _MISSING, new[index]) for index in added)
+
+
+def _index_by(field: Path, items: list[Any]) -> dict[str | int, int]:
+    identities = (at(item, *field) for item in items)
+    return {each: index for index, each in enumerate(identities) if isinstance(each, str | int)}
+
+
+def _unmatched(items: list[Any], others: list[Any]) -> list[int]:
+    """Return the indexes of the items that have no equal among `others`."""
+    available = Counter(map(_normalized, others))
+    unmatched = []
+    for index, content in enumerate(map(_normalized, items)):
+        available[content] -= 1
+        if available[content] < 0:
+            unmatched.append(index)
+    return unmatched
 
 
 def _normalized(data: Any) -> int:
@@ -186,7 +234,7 @@ def _normalized(data: Any) -> int:
         return hash(frozenset((name, _normalized(value)) for name, value in data.items()))
     if isinstance(data, list):
         return hash(tuple(sorted(map(_normalized, data))))
-    return hash(repr(data.real if isinstance(data, Hidden) else data))
+    return hash(repr(data))
 
 
 def _reordered_text(old: Decoded, new: Decoded) -> bool:
@@ -203,22 +251,22 @@ def _owns(fields: Any, path: Path) -> bool:
         return fields is not None
     if isinstance(path[0], Item):
         named = [value for name, value in fields.items() if f'"{path[0]}"' in name]
-        children = named or (list(fields.values()) if path[0].isdecimal() else [])
+        children = named or (list(fields.values()) if path[0].label.isdecimal() else [])
     else:
         children = [fields.get(f"f:{path[0]}")]
     return any(child == {} or _owns(child, path[1:]) for child in children)
 
 
-def _changed_lines(old: str | Hidden, new: str | Hidden) -> list[FieldChange]:
+def _changed_lines(old: Revision, new: Revision) -> list[FieldChange]:
     """Pair the lines that only one of two texts has. Unlike a diff, this takes linear time."""
-    before, after = (str(text).splitlines() for text in (old, new))
+    before, after = (each.decoded.data.splitlines() for each in (old, new))
     kept = set(before) & set(after)
     removed, added = (
         [(number, line) for number, line in enumerate(lines, 1) if line not in kept][:CHANGES_MAX]
         for lines in (before, after)
     )
     return [
-        FieldChange(f"line {new_number or old_number}", leaf_text(old_line), leaf_text(new_line))
+        FieldChange(f"line {new_number or old_number}", old.show(old_line), new.show(new_line))
         for (old_number, old_line), (new_number, new_line) in zip_longest(
             removed, added, fillvalue=(0, _MISSING)
         )

@@ -8,27 +8,27 @@ import re
 from typing import Any
 
 from esker.objects.limits import printable_text
-from esker.objects.secrets import Hidden, hide
+from esker.objects.secrets import hide
 from esker.objects.values import decode
 
 LEAF_LENGTH_MAX = 120
 
 
-def render(key: bytes, value: bytes, *, reveal: bool = False) -> str:
+def render(value: bytes, *, reveal: bool = False) -> str:
     """Return a Kubernetes object as YAML, JSON indented, text as it is, or else a description.
 
-    Secrets are hidden unless `reveal` is set. `managedFields` is left out, as kubectl does.
+    Contents are hidden unless `reveal` is set. `managedFields` is left out, as kubectl does.
 
-    >>> print(render(b"k", b'{"apiVersion": "v1", "kind": "Secret", "data": {"a": "eA=="}}'))
+    >>> print(render(b'{"apiVersion": "v1", "kind": "Secret", "data": {"a": "eA=="}}'))
     apiVersion: v1
     kind: Secret
     data:
-      a: <hidden>
+      a: <4 bytes>
     """
     decoded = decode(value)
     if decoded.format in ("encrypted", "binary"):
         return f"<{decoded.format}, {len(value):,} bytes>"
-    data = _plain(decoded.data if reveal else hide(key, decoded))
+    data = _plain(decoded.data if reveal else hide(decoded.data, is_object=decoded.is_object))
     if decoded.format == "text":
         return _escaped(str(data))
     if decoded.format == "json":
@@ -65,8 +65,6 @@ def _escaped(text: str) -> str:
 
 def _plain(data: Any) -> Any:
     """Replace what JSON cannot represent. Bytes become text if they are text, or else base64."""
-    if isinstance(data, Hidden):
-        return data.shown
     if isinstance(data, dict):
         return {name: _plain(value) for name, value in data.items()}
     if isinstance(data, list):

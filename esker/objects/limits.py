@@ -32,6 +32,12 @@ def parse_json(value: bytes) -> Any:
         data = msgspec.json.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Malformed from error
+    check_size(data, value)
+    return data
+
+
+def check_size(data: Any, value: bytes) -> None:
+    """Raise Malformed if `data`, decoded from `value`, is too deep or has too many fields."""
     level, fields_left = [data], fields_max(value)
     for _ in range(DEPTH_MAX):
         fields_left -= sum(map(len, level))
@@ -44,7 +50,7 @@ def parse_json(value: bytes) -> Any:
             if isinstance(child, dict | list)
         ]
         if not level:
-            return data
+            return
     raise Malformed
 
 

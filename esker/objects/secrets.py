@@ -1,115 +1,121 @@
-"""Hides secrets in decoded values, so that reports can be pasted into tickets.
+"""Hides the contents of values, so that reports can be pasted into tickets.
 
-Hidden are the data and annotations of Kubernetes Secrets, whole values under keys such as
-`/app/secrets/db`, fields with names such as `password`, private keys, and credentials in URLs and
-configuration text. Only the first is exact; the others go by naming conventions.
+A secret can be anywhere and look like anything, so everything is hidden except:
+
+- field names that are made of words. A map may be keyed by tokens or connection strings;
+- contents that cannot be a credential: booleans, timestamps, small numbers, IP addresses and a
+  fixed list of states;
+- the fields that identify a Kubernetes object and its state, if they have the expected form.
+
+What is hidden is replaced by its size.
 """
 
 from __future__ import annotations
 
 import re
-from itertools import pairwise
-from typing import Any, NamedTuple
+import zlib
+from typing import Any
 
-from esker.objects.values import Decoded, decode, text_at
+from esker.objects.values import Item, Path
 
-HIDDEN = "<hidden>"
-
-_WORD = (
-    r"(?:pass(?:word|wd|phrase)|secret|token|credential"
-    r"|(?:api|private|access|secret|signing|encryption)[-_]?key|key-data)s?"
+_STATES = frozenset(
+    (
+        *("", "true", "false", "yes", "no", "on", "off", "none", "null", "unknown", "ok", "error"),
+        *("pending", "starting", "running", "stopping", "stopped", "succeeded", "failed", "done"),
+        *("ready", "healthy", "unhealthy", "up", "down", "active", "idle", "enabled", "disabled"),
+        *("leader", "follower", "primary", "replica", "standby", "always", "never", "tcp", "udp"),
+    )
 )
-_SECRET_NAME = re.compile(rf"(?:{_WORD}|(?<![a-z])(?:pass|pwd))$", re.IGNORECASE).search
-_BEARER = re.compile(r"Bearer [\w.~+/=-]++|Basic [\w+/]{12,}+=*").fullmatch
-_SECRET_KEY = re.compile(rf"{_WORD}(?:$|[/:.])".encode(), re.IGNORECASE).search
-_IN_TEXT = re.compile(
-    rf"""({_WORD}\\?["']?(?:,\s?"value"|\n *+value)?[ \t]{{0,8}}[:=][ \t]{{0,8}})"""
-    r"""(?:"(?:[^"\\\n]|\\.)*+"?|[|>][-+]?(?:\n++ [^\n]*+)++|[^\s{\[][^\n]*+)"""
-    r"|(://[^\s/:@]{0,128}+:)[^\s/@]{1,256}+(?=@)",
-    re.IGNORECASE,
-)
-"""Matches `password: x`, a variable PASSWORD with a `value`, YAML blocks and `://user:x@`."""
-_REFERENCES = frozenset(("name", "secretName", "path"))
-"""A dict with one of these fields refers to a secret, as a pod's volumes do."""
-_SECRET_DATA = frozenset(("data", "stringData"))
-_SECRET_METADATA = frozenset(("apiVersion", "kind", "metadata", "type", "immutable"))
+_IS_HARMLESS = re.compile(
+    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{1,9})?(Z|[+-]\d\d:?\d\d)?"
+    r"|\d{1,3}(\.\d{1,3}){3}(:\d{1,5}|/\d\d?)?",
+    re.ASCII,
+).fullmatch
+"""Matches timestamps and IPv4 addresses."""
+_IS_SMALL_NUMBER = re.compile(r"-?\d{1,3}(\.\d{1,2})?(%|ms|[smh]|[KMG]i?)?", re.ASCII).fullmatch
+"""Too short for a PIN. It may have a unit."""
+_IS_WORDS = re.compile(
+    r"[#$@]?[A-Za-z_./ -]*+(\d{1,3}+(?!\d)[A-Za-z_./ -]*+){0,2}", re.ASCII
+).fullmatch
+_LOOKS_RANDOM = re.compile(r"(?:[A-Z]++[a-z]{1,2}+(?![a-z])){3}|[A-Z\d]{16}|[a-z\d]{30}").search
+_NAME_LENGTH_MAX = 128
+_PATH_PARTS = 5
+"""The patterns below look at no more than the last parts of a path."""
+
+_OBJECT_FIELDS = [
+    (re.compile(field).fullmatch, re.compile(form, re.ASCII).fullmatch)
+    for field, form in (
+        (
+            r"apiVersion|kind|source\.component|reporting(Component|Controller)|spec\.nodeName"
+            r"|metadata\.(name|namespace|generateName|uid|finalizers\[])"
+            r"|(metadata\.ownerReferences\[]|involvedObject|regarding|.*\.targetRef)"
+            r"\.(apiVersion|kind|name|namespace|uid)"
+            r"|.*\.(containers|initContainers|containerStatuses)\[]\.(name|image)"
+            r"|.*\.(env|ports|volumes|volumeMounts)\[]\.name",
+            r"[\w./:-]{1,253}",
+        ),
+        (
+            r"reason|type|status\.(phase|reason)|.*\.conditions\[]\.(type|reason)",
+            r"([A-Z]{1,4}[a-z]{1,20}){1,8}",
+        ),
+        (
+            r"metadata\.generation|.*\.(observedGeneration|port|\w+Port|replicas|\w+Replicas)",
+            r"\d+",
+        ),
+    )
+]
+"""The paths in a Kubernetes object that are shown, each with the form that it must have."""
 
 
-class Hidden(NamedTuple):
-    """Replaces a secret. It compares like the real value, so that a change is still noticed."""
+def hide(data: Any, path: Path = (), *, is_object: bool) -> Any:
+    """Return a copy of decoded data, found at `path` in a value, that is safe to show.
 
-    shown: str
-    real: Any
-
-    def __repr__(self) -> str:
-        return self.shown
-
-
-def hide(key: bytes, decoded: Decoded) -> Any:
-    """Return a copy of `decoded.data` in which each secret is a Hidden.
-
-    >>> hide(b"/db", decode(b'{"user": "ann", "password": "x", "url": "pg://ann:x@db"}'))
-    {'user': 'ann', 'password': <hidden>, 'url': pg://ann:<hidden>@db}
+    >>> hide({"user": "ann", "pin": 4711, "replicas": 3, "state": "running"}, is_object=False)
+    {'user': '<3 bytes>', 'pin': '<number>', 'replicas': 3, 'state': 'running'}
     """
-    data = decoded.data
-    # The key of a stored object has names of any kind in it, and its fields say more.
-    is_stored = decoded.format == "kubernetes" and ("metadata" in data or data["kind"] == "Secret")
-    if is_stored and data["kind"] == "Secret":
-        return _hide_secret(data)
-    return _hide(data, not is_stored and bool(_SECRET_KEY(key)))
-
-
-def _hide_secret(data: dict[str, Any]) -> dict[str, Any]:
-    """Hide a Kubernetes Secret, which may be embedded in another object."""
-    hidden = {name: _hide(value, name not in _SECRET_METADATA) for name, value in data.items()}
-    metadata = data.get("metadata")
-    if isinstance(metadata, dict) and "annotations" in metadata:
-        # `kubectl apply` and other tools keep a copy of the whole object in an annotation.
-        hidden["metadata"]["annotations"] = _hide(metadata["annotations"], True)
-    return hidden
-
-
-def is_secret(key: bytes, value: bytes) -> bool:
-    """Return whether any part of a value would be hidden."""
-    decoded = decode(value)
-    return bool(hide(key, decoded) != decoded.data)
-
-
-def _hide(data: Any, everything: bool, parent: str = "") -> Any:
     if isinstance(data, dict):
-        if not everything and data.get("kind") == "Secret" and _SECRET_DATA & data.keys():
-            return _hide_secret(data)
         return {
-            name: _hide(value, everything or _is_secret_field(data, name, parent), name)
+            hide_name(name): hide(value, (*path, name), is_object=is_object)
             for name, value in data.items()
         }
     if isinstance(data, list):
-        return [
-            _hide(item, everything or _is_secret_flag(before), parent)
-            for before, item in pairwise([None, *data])
-        ]
-    if everything:
-        return Hidden(HIDDEN, data)
-    if isinstance(data, bytes):
-        return Hidden(HIDDEN, data) if b"PRIVATE KEY-----" in data else data
-    if isinstance(data, str):
-        is_whole = "PRIVATE KEY-----" in data or _BEARER(data)
-        shown = HIDDEN if is_whole else _IN_TEXT.sub(rf"\1\2{HIDDEN}", data)
-        return data if shown == data else Hidden(shown, data)
-    return data
+        return [hide(item, (*path, Item()), is_object=is_object) for item in data]
+    if is_harmless(data, path, is_object=is_object):
+        return data
+    if isinstance(data, int | float):
+        return "<number>"
+    size = len(data if isinstance(data, bytes) else data.encode(errors="replace"))
+    return "<1 byte>" if size == 1 else f"<{size:,} bytes>"
 
 
-def _is_secret_flag(item: Any) -> bool:
-    """Return whether the next item of a command line is a secret, as after `--password`."""
-    is_flag = isinstance(item, str) and item.startswith("--") and "=" not in item
-    return is_flag and bool(_SECRET_NAME(item[-32:]))
-
-
-def _is_secret_field(fields: dict[str, Any], name: str, parent: str) -> bool:
-    value = fields[name]
-    first = value[0] if isinstance(value, list) and value else value
-    if isinstance(first, bool) or (isinstance(first, dict) and _REFERENCES & first.keys()):
+def is_harmless(leaf: Any, path: Path, *, is_object: bool) -> bool:
+    """Return whether a string, number or bytes field may be shown."""
+    if leaf is None or leaf == b"":
+        return True
+    if not isinstance(leaf, str | int | float):
         return False
-    if name == "value":  # An environment variable.
-        name = text_at(fields, "name")
-    return bool(_SECRET_NAME(name[-32:])) or (name == "key" and "auth" in parent)
+    text = str(leaf)
+    if text.lower() in _STATES or _IS_HARMLESS(text):
+        return True
+    # The bytes of a secret are often stored as a list of numbers, or as a map by index.
+    is_indexed = bool(path) and (isinstance(path[-1], Item) or path[-1].isdecimal())
+    if _IS_SMALL_NUMBER(text) and not is_indexed:
+        return True
+    if not is_object:
+        return False
+    field = "".join(
+        "[]" if isinstance(part, Item) else "." + part[:_NAME_LENGTH_MAX].replace(".", "_")
+        for part in path[-_PATH_PARTS:]
+    ).removeprefix(".")
+    return any(is_field(field) and has_form(text) for is_field, has_form in _OBJECT_FIELDS)
+
+
+def hide_name(name: str) -> str:
+    """Replace a field name that may be a secret with a checksum, which still tells names apart.
+
+    >>> hide_name("lastHeartbeatTime"), hide_name("AKIAIOSFODNN7EXAMPLE")[:6]
+    ('lastHeartbeatTime', '<name ')
+    """
+    if len(name) <= _NAME_LENGTH_MAX and _IS_WORDS(name) and not _LOOKS_RANDOM(name):
+        return name
+    return name if _IS_HARMLESS(name) else f"<name {zlib.crc32(name.encode(errors='replace')):08x}>"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, Self
 
+from esker.objects.cbor import CBOR_MAGIC, parse_cbor
 from esker.objects.limits import Malformed, parse_json, printable_text
 from esker.objects.protobuf import MAGIC, decode_object
 
@@ -11,12 +12,29 @@ ENCRYPTED = b"k8s:enc:"
 """Starts a value that the API server encrypted at rest."""
 
 
+class Item(str):
+    """A list item in a path. The string identifies it across revisions, and may be a secret.
+    `label` is safe to show: a name, or else an index. `Item()` stands for any item.
+    """
+
+    label: str
+
+    def __new__(cls, identity: str = "", label: str = "") -> Self:
+        item = super().__new__(cls, identity)
+        item.label = label
+        return item
+
+
+Path = tuple[str, ...]
+"""Field names and Items, from the top of a value down."""
+
+
 class Decoded(NamedTuple):
     """A decoded value. `data` depends on `format`:
 
     - kubernetes: a dict shaped like the object's JSON form, however it is stored. Binary fields of
       protobuf objects are bytes.
-    - json: a dict or a list.
+    - json: a dict or a list, from JSON or CBOR.
     - text: a string.
     - encrypted, binary: the bytes.
     """
@@ -28,6 +46,10 @@ class Decoded(NamedTuple):
     def has_fields(self) -> bool:
         return self.format in ("kubernetes", "json")
 
+    @property
+    def is_object(self) -> bool:
+        return self.format == "kubernetes"
+
 
 def decode(value: bytes) -> Decoded:
     """Decode any value. Never raises.
@@ -38,7 +60,10 @@ def decode(value: bytes) -> Decoded:
     if value.startswith(ENCRYPTED):
         return Decoded("encrypted", value)
     try:
-        data = decode_object(value) if value.startswith(MAGIC) else parse_json(value)
+        if value.startswith(MAGIC):
+            data = decode_object(value)
+        else:
+            data = parse_cbor(value) if value.startswith(CBOR_MAGIC) else parse_json(value)
     except Malformed:
         text = printable_text(value)
         return Decoded("binary", value) if text is None else Decoded("text", text)

@@ -11,11 +11,10 @@ from esker.node.api.messages import ApiMessage, Response
 class DescribeRequest(ApiMessage):
     """Asks for values in readable form.
 
-    - `values`: one value of `key` to show, or several revisions to compare, newest first.
-    - `reveal`: do not hide secrets.
+    - `values`: one value to show, or several revisions of one to compare, newest first.
+    - `reveal`: do not hide their contents.
     """
 
-    key: bytes = b""
     values: list[bytes] = msgspec.field(default_factory=list)
     reveal: bool = False
 

@@ -111,7 +111,7 @@ def compose(
     )
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
     database = MaintenanceOperations(replica.backend, replica)
-    reports = _space_reports(config, replica, quota)
+    reports = _space_reports(config, replica, quota, policy)
     changes = MemberChanges(
         config, consensus, members, access, driver=driver, transport=transport, peer_rpc=peer_rpc
     )
@@ -179,7 +179,9 @@ def _revision_times(
     return RevisionTimes(file, consensus, lambda: replica.store.current_rev)
 
 
-def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceReports:
+def _space_reports(
+    config: NodeConfig, replica: Replica, quota: Quota, policy: Policy | None
+) -> SpaceReports:
     return SpaceReports(
         config.data_dir,
         replica.backend,
@@ -188,6 +190,7 @@ def _space_reports(config: NodeConfig, replica: Replica, quota: Quota) -> SpaceR
         lambda: {
             "quota": quota.bytes,
             "auto_compaction": config.compaction[1] > 0,
+            "reclaimable": policy.reclaimable_bytes() if isinstance(policy, BySpace) else None,
             "limited_prefixes": [
                 each.prefix.decode() for each in replica.applier.prefix_quotas.all()
             ],

@@ -51,7 +51,7 @@ class DescribeService:
 
 
 async def _decode(request: DescribeRequest) -> bytes:
-    arguments = msgspec.msgpack.encode((request.key, request.values, request.reveal))
+    arguments = msgspec.msgpack.encode((request.values, request.reveal))
     ended = await run_child(COMMAND, stdin=arguments)
     if ended.status:
         raise AnalysisFailed(f"decoding failed: {ended.reason}")

@@ -101,17 +101,19 @@ class SpaceDiagnosis(Feature):
         parsed, is_first = json.loads(report), self._compacted is None
         self._found, self._compacted = findings(parsed), compacted
         if is_first and self._alarms.nospace:
-            causes = [each["text"] for each in parsed["findings"] if not each["normal"]]
+            culprits = [each for each in parsed["findings"] if not each["normal"]]
+            causes = [each["text"] for each in culprits or parsed["findings"][:1]]
             facts = self._known() | self._found
             fields = {
                 "raised_by": facts.pop("raised_by", "an operator"),
+                "verdict": facts.pop("verdict"),
                 "causes": " ".join(causes[:3]),
             }
             log.warning(log_message(facts), extra=fields)
 
 
 def findings(report: Mapping[str, Any]) -> dict[str, str]:
-    """Return the bytes that a compaction would free, and the largest prefix with its bytes."""
+    """Return the verdict, what a compaction would free, and the largest prefix with its bytes."""
     largest = report["tree"]
     while parts := largest["parts"]:
         part = max(parts, key=lambda part: part["size"])
@@ -120,6 +122,7 @@ def findings(report: Mapping[str, Any]) -> dict[str, str]:
             break
         largest = part
     return {
+        "verdict": report["verdict"]["text"],
         "reclaimable": str(report["compaction_frees"]),
         "largest_prefix": largest["prefix"][:PREFIX_LENGTH_MAX],
         "largest_prefix_bytes": str(largest["size"]),

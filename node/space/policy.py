@@ -79,6 +79,10 @@ class BySpace(Feature):
         """Estimate what compacting all history would free."""
         return self._usage().superseded - self._old[0].superseded
 
+    def reclaimable_bytes(self) -> int:
+        """Estimate the history that will be compacted as soon as its room is needed."""
+        return self._freed_by(self._old[-1])
+
     def writer_delayed(self, seconds: float) -> None:
         """Record that a write has to wait for a compaction."""
         self._waited += seconds
@@ -147,7 +151,7 @@ class BySpace(Feature):
         yield GaugeMetricFamily(
             "esker_reclaimable_history_bytes",
             "Estimated history that will be compacted as soon as its room is needed.",
-            self._freed_by(self._old[-1]),
+            self.reclaimable_bytes(),
         )
 
 

@@ -32,7 +32,9 @@ class Page:
         self.driver = webdriver.Chrome(options=options, service=Service(driver))
 
     def open(self, member: Member, place: str = "") -> None:
-        """Open `member`'s console at a route such as "data/app/"."""
+        """Open `member`'s console at a route such as "data/app/", with "Show values" chosen."""
+        self.driver.get(f"{member.client_url}/ui/style/base.css")
+        self.run("sessionStorage.setItem('values', 'shown')")
         self.visit(f"{member.client_url}/ui/", place)
 
     def visit(self, url: str, place: str = "") -> None:

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 from selenium.webdriver import ActionChains
 
-from esker.objects import is_secret
 from tests.browser.page import Page
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
@@ -30,6 +29,7 @@ SECRETS = {
     b"app/config": b'{"user": "ann", "Password": "%b"}',
     b"app/escaped": b'{"\\u0070wd": "%b"}',
     b"app/consumer": b'{"key-auth": {"key": "%b"}}',
+    b"filer/identity": b"\x0a\x07%b\x00",
     b"app/url": b"postgres://ann:%b@db/shop",
     b"app/pem": b"-----BEGIN PRIVATE KEY-----\n%b",
 }
@@ -56,7 +56,8 @@ def eskerctl_ui(directory: Path, *flags: str) -> Iterator[str]:
 def test_a_kubernetes_snapshot(page: Page, tmp_path: Path) -> None:
     with eskerctl_ui(tmp_path, "--from", str(unpack(KUBERNETES, tmp_path))) as url:
         page.visit(url)
-        page.shows("238 keys", "h1")
+        page.shows("Never compacted, and 56 % is history", "h1")
+        page.shows("monitoring", ".largest")
         assert page.text("nav") == "Space Data"
         page.shows("v40", ".tile")
         page.field(".tile[title^='/registry/deployments/shop/web']").click()
@@ -68,16 +69,16 @@ def test_a_kubernetes_snapshot(page: Page, tmp_path: Path) -> None:
         assert not {"Edit", "Delete", "New"} & set(page.text("button").split())
 
         page.go("data//registry/secrets/shop/?key=/registry/secrets/shop/db")
-        page.shows("password: <hidden>", ".value")
-        page.click("Show secrets")
+        page.shows(" bytes>", ".value")
+        page.click("Show values")
+        page.hides(" bytes>")
         page.shows("password: ", ".value")
-        page.hides("<hidden>")
 
 
 def test_a_snapshot_that_is_full_of_leases(page: Page, tmp_path: Path) -> None:
     with eskerctl_ui(tmp_path, "--from", str(unpack("leaked-leases", tmp_path))) as url:
         page.visit(url)
-        page.shows("eskerctl lease revoke", ".finding code")
+        page.shows("4,614 leases have no keys", ".verdict")
         assert "`" not in page.text(".finding")
 
 
@@ -109,6 +110,7 @@ def test_a_full_etcd_without_its_gateway(page: Page, tmp_path: Path) -> None:
             page.click("Edit")
             page.fill("dialog textarea", "teal")
             page.click("Save")
+            page.click("Show values")
             page.shows("teal", ".value")
 
 
@@ -154,14 +156,13 @@ def test_an_esker_with_the_credentials_of_eskerctl(
 
 def test_a_member_hides_secrets_everywhere(new_cluster: NewCluster, page: Page) -> None:
     member = new_cluster(1).start()[0]
-    page.open(member, "now")
+    page.visit(f"{member.client_url}/ui/", "now")
     page.shows("No events yet", ".stream")
     page.wait(
         "the watch is open", lambda: member.client.put(b"x", b"") > 0 and "x" in page.text(".log")
     )
     for key, template in SECRETS.items():
         for word in (b"hunter1", b"hunter2"):
-            assert is_secret(key, template % word)
             member.client.put(key, template % word)
     page.shows("app/pem", ".log")
     assert "hunter" not in page.driver.page_source
@@ -170,17 +171,30 @@ def test_a_member_hides_secrets_everywhere(new_cluster: NewCluster, page: Page) 
         for tab in ("", "&tab=history"):
             page.go(f"data/?key={key.decode()}{tab}")
             page.shows(key.decode(), ".entry h1")
-            page.shows("version 1" if tab else "Show secrets", ".entry")
-            page.shows("Show secrets", ".entry")
-            page.press("e")
-            assert "hunter" not in page.driver.page_source and not page.text("dialog"), key
+            page.shows("changed" if tab else "bytes>", ".summary" if tab else ".value")
+            assert "hunter" not in page.driver.page_source, key
 
     page.go("data/?key=manifest&tab=history")
     page.shows("data.a changed", ".summary")
-    page.click("Show secrets")
+    page.click("Show values")
     page.shows("hunter1 + hunter2", ".change")
     page.click("Edit")
     assert "hunter2" in str(page.field("dialog textarea").get_attribute("value"))
+
+
+def test_a_small_database_with_similar_names(new_cluster: NewCluster, page: Page) -> None:
+    member = new_cluster(1).start()[0]
+    for number in range(12):
+        member.client.put(b"/a/service%02dconfig" % number, bytes(1000))
+    member.client.put(b"/b", bytes(80_000))
+    page.open(member, "space")
+    page.shows("Nothing needs doing", ".verdict")
+    assert page.field(".bar .part.live").size["width"] > 100
+    names = page.text(".tile[title^='/a/service'] b").split()
+    assert len(set(names)) == len(names) == 12
+    assert not page.run(
+        "return [...document.querySelectorAll('.tile b')].some(b => b.scrollWidth > b.clientWidth)"
+    )
 
 
 def test_the_standalone_page(page: Page, tmp_path: Path) -> None:

@@ -53,7 +53,8 @@ async def space_problems(member: Member) -> list[dict[str, Any]]:
     report = await asyncio.to_thread(ok, "space", "-w", "json", at=member.endpoint)
     findings = json.loads(report)["findings"]
     assert findings
-    return [each for each in findings if not each["normal"]]
+    # The test is too short for them to count as faults.
+    return [each for each in findings if each["cause"].startswith(("rewritten", "created-and"))]
 
 
 async def test_a_service_registers_again_after_losing_its_lease(kv: Client) -> None:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import re
 import sys
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -71,7 +74,9 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     assert sick.out.count("critical") == 1
     assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not server.etcd)
     assert ("the file uses" if server.etcd else "the data uses") in sick.out
-    finding, *_ = json.loads(ok("space", "-w", "json", at=at))["findings"]
+    report = json.loads(ok("space", "-w", "json", at=at))
+    assert (report["verdict"]["severity"], report["verdict"]["fix"]) == ("critical", "compaction")
+    finding = report["findings"][0]
     assert (finding["cause"], finding["prefix"]) == ("rewritten-unchanged", "/agents/")
     assert "Defragment" in run("space", "recover", "--dry-run", at=at).err
     assert "pass --yes" in run("space", "recover", at=at).err
@@ -83,6 +88,45 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
     client.put(b"a", b"1")
     assert ok("space", "recover", "--yes", at=at), "a second run does no harm"
     assert "NOSPACE" not in run("doctor", "--seconds=0.2", at=at).out
+
+
+@on_each_server
+def test_space_and_doctor_agree(server: Programs, new_cluster: NewCluster) -> None:
+    member = started(new_cluster(1, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), server)[0]
+    client, at = member.client, member.client_url
+
+    def agreed_fix() -> str:
+        client.call("maintenance/hash", {})  # This commits, so that the sizes are current.
+        verdict = json.loads(ok("space", "-w", "json", at=at))["verdict"]
+        problems = json.loads(run("doctor", "--seconds=0.2", "-w", "json", at=at).out)["problems"]
+        pressing = [each for each in problems if each["check"] in ("nearly-full", "fragmented")]
+        if verdict["severity"] in ("none", "advice"):
+            assert pressing == []
+        else:
+            assert [each["severity"] for each in pressing] == [verdict["severity"]]
+            command = re.findall(r"`eskerctl [^`]*`|--quota-backend-bytes", verdict["text"])[0]
+            assert command in pressing[0]["solution"]
+        return str(verdict["fix"])
+
+    def fill_with(key: Callable[[int], bytes]) -> None:
+        """Values of less than a page fit into any free one, so etcd's file stays compact."""
+        numbers = itertools.count()
+        while int(client.status()["dbSizeInUse"]) < 0.84 * QUOTA_BYTES:
+            for number in itertools.islice(numbers, 25):
+                client.put(key(number), bytes(1900))
+            client.call("maintenance/hash", {})
+
+    assert agreed_fix() == "none"
+    fill_with(lambda _: b"/clock")
+    assert agreed_fix() == "compaction"
+    client.compact(client.revision(), physical=True)
+    for _ in range(3):  # etcd frees the pages with later commits.
+        client.put(b"/clock", b"")
+        client.call("maintenance/hash", {})
+    assert agreed_fix() == ("defragmentation" if server.etcd else "none")
+    ok("defrag", at=at)
+    fill_with(lambda number: b"/results/%d" % number)
+    assert agreed_fix() == "client"
 
 
 @on_each_server

@@ -70,8 +70,8 @@ def test_deleted_services_still_use_the_space(
     check_full(client)
 
     text = ok("space", at=cluster[0].client_url)
-    assert "300 Services in several namespaces: deleted, but the old revisions are" in text
-    assert "A delete frees no space until the next compaction" in text
+    assert "300 Services: deleted, but stored until the next compaction" in text
+    assert "run `eskerctl space recover`" in text.splitlines()[0]
     recover(cluster)
 
 
@@ -107,7 +107,7 @@ def test_a_registry_writes_the_same_services_in_another_order(
     text = ok("space", at=url)
     assert "12 keys under /micro/registry/shop.orders/node-: written 1,800 times" in text
     assert "only the order of the fields or items changed" in text
-    assert "Have the client serialize in a fixed order and write only if the value differs" in text
+    assert "have the client sort, and skip writes that are equal" in text
     steps = ok("space", "explain", "/micro/registry/shop.orders/node-1", at=url)
     assert ": reordered, " in steps
     recover(cluster)
@@ -121,7 +121,7 @@ def test_a_standby_tries_a_lock_for_weeks(
     cluster = full_server(server, "lock-3.6", new_cluster, tmp_path)
     text = ok("space", at=cluster[0].client_url)
     assert "/TEST/LOCKER/519a2859a612a05: created 1,500 times and deleted 1,500 times" in text
-    assert "have waiters watch it instead of retrying in a loop" in text
+    assert "have waiters watch it instead of retrying" in text
     recover(cluster)
 
 

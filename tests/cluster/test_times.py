@@ -81,6 +81,31 @@ def test_space_says_when_and_how_fast(new_cluster: NewCluster) -> None:
     assert "200 writes in " in ok("space", at=member.client_url)
 
 
+def grown(*flags: str, at: str) -> list[tuple[str, int]]:
+    growth = json.loads(ok("space", "-w", "json", *flags, at=at))["growth"]
+    assert growth["seconds_until_full"] > 0
+    return [(part["prefix"], part["keys"]) for part in growth["prefixes"]]
+
+
+def test_space_says_what_grew_since_a_time(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """The times come from the member or from a backup, and a compaction makes no difference."""
+    member, backup = new_cluster(1).start()[0], str(tmp_path / "backup")
+    at, client = member.client_url, member.client
+    with Background("backup", "run", backup, at=at):
+        wait_until("there is a snapshot", lambda: any(Path(backup).rglob("*.db.zst")))
+        revisions = [client.put(b"/users/%d" % number, bytes(1000)) for number in range(50)]
+        wait_backed_up(backup, revisions[-1])
+        sampled(member, revisions[-1])
+        since = "--since", now()
+        for number in range(50):
+            client.put(b"/users/%d" % number, bytes(1000))
+            last = client.put(b"/jobs/%d" % number, bytes(1000))
+        wait_backed_up(backup, last)
+    assert grown(*since, at=at) == [("/jobs/", 50)]
+    client.compact(last, physical=True)
+    assert grown(*since, at=at) == grown(*since, "--backup", backup, at=at) == [("/jobs/", 50)]
+
+
 def test_etcd_takes_its_times_from_a_backup(tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
     with running_etcd(tmp_path) as etcd, Background("backup", "run", backup, at=etcd.client_url):

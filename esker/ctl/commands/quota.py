@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import Iterator, Sequence
-from decimal import Decimal
 from itertools import chain
 
 import click
 
 from esker.client import BlockingClient, PermissionDenied, Unimplemented, rpcs
-from esker.ctl.options import BAD_ARGUMENTS, fail, new_client
+from esker.ctl.options import BAD_ARGUMENTS, fail, new_client, parse_size
 from esker.ctl.output import Field, as_json, emit, header_fields
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
@@ -20,8 +18,6 @@ from esker.node.api.messages import QuotaAction, QuotaRequest, QuotaResponse
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
 from esker.node.runtime.sizes import NO_QUOTA_BYTES, human_bytes
 
-_SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
-_POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _POLL_SECONDS = 0.2
 _UNITLESS_MIN = 1000
 """A smaller prefix quota that has no unit is probably a mistake."""
@@ -158,20 +154,6 @@ def _show(response: QuotaResponse, prefixes: Sequence[PrefixUsage]) -> None:
         fields=chain(_fields(response), _prefix_fields(prefixes)),
         table=(_TITLES, map(_prefix_row, prefixes)),
     )
-
-
-def parse_size(size: str) -> int:
-    """Parse a size into bytes, or fail.
-
-    >>> [parse_size(size) for size in ("4GiB", "4G", "4GB", "1.5 MiB", "7000000")]
-    [4294967296, 4294967296, 4000000000, 1572864, 7000000]
-    """
-    found = _SIZE.fullmatch(size.strip())
-    if found is None:
-        fail(f"{size!r} is not a size such as 4GiB, 500MB or 4294967296", BAD_ARGUMENTS)
-    unit = found["unit"].lower()
-    base = 1000 if re.fullmatch("[kmgt]b", unit) else 1024
-    return int(Decimal(found["number"]) * base ** _POWERS[unit[:1].replace("b", "")])
 
 
 def _line(response: QuotaResponse) -> str:

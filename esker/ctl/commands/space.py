@@ -6,6 +6,7 @@ import math
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
+from datetime import UTC, datetime
 from itertools import chain
 
 import click
@@ -13,26 +14,32 @@ import click
 from esker.analyzer.cluster import add_times, cluster_report, file_report, temporary_snapshot
 from esker.analyzer.explain import explain
 from esker.analyzer.findings import Settings
+from esker.analyzer.growth import Earlier, add_growth
 from esker.analyzer.source import SourceError
+from esker.backup.moments import Moment, parse_moment
 from esker.backup.times import read_timeline
 from esker.client import Error, NoSpace
 from esker.ctl.options import (
     BACKUP,
+    BAD_ARGUMENTS,
+    Duration,
     confirm,
     error_text,
     fail,
     new_client,
+    parse_size,
     take_format,
     write_format,
 )
 from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
+from esker.ctl.since import Present, from_backup, from_file, from_history, read_keys
 from esker.ctl.ui.page import page_of
 from esker.ctl.views.space import finding_lines, show_report, show_steps
-from esker.doctor.checks import FULL_FRACTION
 from esker.doctor.recovery import MemberState, NotReady, Recovery
 from esker.node.runtime.sizes import human_bytes
+from esker.node.space.advice import FULL_FRACTION
 
 FINDINGS_SHOWN = 3
 
@@ -44,26 +51,55 @@ _FROM = click.option(
 @click.group("space", cls=Group, invoke_without_command=True)
 @_FROM
 @click.option("--prefix", default="", help="show only keys with this prefix")
+@click.option("--quota", default="", metavar="SIZE", help="the quota, which a file does not record")
+@click.option(
+    "--since", default="", metavar="FILE|TIME", help="show what grew since a snapshot or a time"
+)
+@click.option("--elapsed", type=Duration(), help="the time between the two files of --since")
 @BACKUP
 @click.pass_context
-def space(ctx: click.Context, path: str, prefix: str, backup: str | None) -> None:
-    """Show what fills the database of a cluster or a file (--from), and why.
+def space(
+    ctx: click.Context,
+    *,
+    path: str,
+    prefix: str,
+    quota: str,
+    since: str,
+    elapsed: float | None,
+    backup: str | None,
+) -> None:
+    """Say whether the database of a cluster or a file (--from) needs attention, and what fills it.
 
     With -w html, print a self-contained page with a treemap.
     """
     if ctx.invoked_subcommand is not None:
         return
     html = take_format("html")
-    write_format()  # Reject an invalid format before the slow part.
+    write_format()  # Reject invalid flags before the slow part.
+    if quota and not path:
+        fail("--quota needs --from: a running cluster reports its own", BAD_ARGUMENTS)
+    if elapsed is not None and not (since and elapsed > 0):
+        fail("--elapsed needs --since, and must be positive", BAD_ARGUMENTS)
+    settings, start = Settings(parse_size(quota) if quota else None), _parse_since(since)
+    client = None if path else new_client(no_deadline=True, table=False)
     try:
-        if path:
-            report = file_report(path, os.fsencode(prefix), TERMINAL, Settings())
-        else:
-            untimed = new_client(no_deadline=True, table=False)
-            report = cluster_report(untimed, os.fsencode(prefix), TERMINAL)
+        with (
+            temporary_snapshot(client, TERMINAL) if client and since else nullcontext(path) as file
+        ):
+            if client:
+                report = cluster_report(client, os.fsencode(prefix), TERMINAL, file)
+            else:
+                report = file_report(file, os.fsencode(prefix), TERMINAL, settings)
+            timeline = read_timeline(None if path else new_client(), backup)
+            add_times(report, timeline)
+            if start:
+                present = Present(file, client, read_keys(file)[0], report, timeline)
+                earlier = _earlier(start, backup, present)
+                if elapsed:
+                    earlier = earlier._replace(seconds=elapsed, basis="")
+                add_growth(report, present.keys, earlier)
     except SourceError as error:
         fail(str(error))
-    add_times(report, read_timeline(None if path else new_client(), backup))
     if html:
         name = os.path.basename(os.path.abspath(path)) if path else "the cluster"
         click.echo(page_of(report, name).encode())
@@ -71,10 +107,26 @@ def space(ctx: click.Context, path: str, prefix: str, backup: str | None) -> Non
         show_report(report)
 
 
+def _parse_since(since: str) -> str | Moment:
+    """Return a path as it is, and parse anything else."""
+    if not since or os.path.exists(since):
+        return since
+    try:
+        return parse_moment(since, datetime.now(UTC))
+    except ValueError as error:
+        fail(f"--since: there is no file {since}, and {error}", BAD_ARGUMENTS)
+
+
+def _earlier(start: str | Moment, backup: str | None, present: Present) -> Earlier:
+    if isinstance(start, str):
+        return from_file(start, present)
+    return from_backup(backup, start, present) if backup else from_history(start, present)
+
+
 @space.command("explain")
 @click.argument("name", metavar="KEY")  # An argument called "key" would displace the flag --key.
 @_FROM
-@click.option("--show-secrets", is_flag=True, help="show passwords and the data of Secrets")
+@click.option("--show-secrets", is_flag=True, help="show all contents, including secrets")
 def explain_key(name: str, path: str, *, show_secrets: bool) -> None:
     """Show who changes a key and how, and its newest value."""
     write_format()
@@ -83,7 +135,7 @@ def explain_key(name: str, path: str, *, show_secrets: bool) -> None:
     )
     try:
         with source as file, TERMINAL.counting("analyzing", in_bytes=True) as progress:
-            found = explain(os.fsencode(name), file, progress.reach, reveal=show_secrets)
+            found = explain(name, file, progress.reach, reveal=show_secrets)
     except SourceError as error:
         fail(str(error))
     if found is None:
@@ -131,15 +183,16 @@ def _advice() -> Iterator[str]:
     """Yield what fills a database that compaction and defragmentation did not empty."""
     try:
         report = cluster_report(new_client(no_deadline=True), b"", TERMINAL)
-        findings = [each for each in report["findings"] if not each["normal"]]
+        findings = report["findings"]
     except (Error, SourceError) as error:
         yield f"Could not analyze it: {error_text(error)}. Try `eskerctl space`."
         findings = []
     for finding in findings[:FINDINGS_SHOWN]:
-        yield from finding_lines(finding)
+        if finding is findings[0] or not finding["normal"]:
+            yield from finding_lines(finding)
     yield (
-        "You can also raise the quota: `eskerctl quota` for esker, --quota-backend-bytes on every"
-        " member for etcd."
+        "You can also raise the quota: `eskerctl quota SIZE` for esker, --quota-backend-bytes on"
+        " every member for etcd."
     )
 
 

@@ -37,7 +37,7 @@ _PAGE = """\
 <span class="brand">esker</span>
 <span class="where">What fills {name}, at revision {revision:,}</span>
 </header>
-<noscript><ol class="alone">{findings}</ol></noscript>
+<noscript><p class="alone">{verdict}</p><ol class="alone">{findings}</ol></noscript>
 <main id="view" class="space"></main>
 <script type="application/json" id="report">{report}</script>
 <script type="module">{script}</script>
@@ -57,6 +57,7 @@ def page_of(report: Mapping[str, Any], name: str) -> str:
         revision=report["last_revision"],
         style=style,
         # Ticket systems often preview attachments without running their scripts.
+        verdict=html.escape(report["verdict"]["text"]),
         findings="".join(
             f"<li>{each['share']:.0%}: {html.escape(each['text'])} {html.escape(each['remedy'])}"
             for each in report["findings"]

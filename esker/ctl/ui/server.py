@@ -136,7 +136,7 @@ async def _send_result(browser: web.WebSocketResponse, response: WatchResponse) 
 
 
 async def _describe(request: DescribeRequest) -> DescribeResponse:
-    description = await in_thread(describe, request.key, request.values, request.reveal)
+    description = await in_thread(describe, request.values, request.reveal)
     return DescribeResponse(json.dumps(description).encode())
 
 

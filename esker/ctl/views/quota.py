@@ -17,7 +17,9 @@ def explanation(facts: Mapping[str, str]) -> str:
         text += f". The largest prefix is {prefix} with {sizes['largest_prefix_bytes']}"
     if members := facts.get("raised_by"):
         text += f". The alarm was raised by member {members}"
-    return text + ". See `eskerctl space` and `eskerctl space recover`."
+    if verdict := facts.get("verdict"):
+        return f"{verdict} {text}. See `eskerctl space`."
+    return f"{text}. See `eskerctl space`."
 
 
 def prefix_explanation(facts: Mapping[str, str]) -> str:
@@ -29,5 +31,5 @@ def prefix_explanation(facts: Mapping[str, str]) -> str:
         usage = f"{used} of its {limit}"
     return (
         f"The write exceeds the quota of the prefix {facts['prefix']}, which uses {usage}."
-        " Delete keys there, or raise the limit with `eskerctl quota set`."
+        " Store less there, or raise the limit with `eskerctl quota set`."
     )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 from textwrap import TextWrapper
 from typing import Any
@@ -10,7 +11,9 @@ from typing import Any
 import msgspec
 
 from esker.analyzer.explain import KeyReport
-from esker.analyzer.findings import NO_ACTION, Cause, counted
+from esker.analyzer.findings import Cause, counted
+from esker.analyzer.growth import signed_bytes
+from esker.analyzer.verdict import percent
 from esker.backup.moments import show_time
 from esker.ctl.output import emit
 from esker.node.runtime.durations import human_duration
@@ -18,6 +21,10 @@ from esker.node.runtime.sizes import human_bytes
 from esker.objects.display import one_line
 
 BAR_WIDTH = 24
+KEY_LENGTH_MAX = 500
+ROWS_SHOWN = 10
+EVIDENCE_SHARE = 0.25
+"""A normal finding with this share of the file is shown with its evidence."""
 STEPS_SHOWN = 20
 CHANGES_SHOWN = 10
 LINES_SHOWN, LINE_LENGTH_MAX = 200, 200
@@ -37,7 +44,10 @@ def show_report(report: Mapping[str, Any]) -> None:
 
 
 def _report(report: Mapping[str, Any]) -> Iterator[str]:
-    yield from report["status"]
+    yield from verdict_lines(report["verdict"])
+    yield ""
+    if "growth" in report:
+        yield from _growth(report["growth"])
     counts = f"{counted(report['keys'], 'key')}, {counted(report['revisions'], 'revision')}"
     yield f"{human_bytes(report['file'])} in the file, {counts}"
     sizes = {name: report[part] for part, name in _PARTS.items()}
@@ -58,22 +68,18 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     if "since" in report:
         yield f"It was written between {_period(report)}."
     if freed := report["compaction_frees"]:
-        yield f"Compaction would free about {human_bytes(freed)} for new data."
+        part = percent(freed, freed + report["live"])
+        yield f"Compaction would free about {human_bytes(freed)}, {part} of the data."
     else:
         yield "Compaction would free nothing."
     returned = human_bytes(report["defragmentation_frees"])
     yield f"Defragmenting afterwards would reclaim about {returned} of disk space."
     yield ""
-    if all(finding["normal"] for finding in report["findings"]):
-        yield "Nothing unusual was found. The file holds:"
-    has_advised = False
     for finding in report["findings"]:
-        if not finding["normal"]:
+        if not finding["normal"] or finding["share"] >= 0.005:
             yield from finding_lines(finding)
-        elif finding["share"] >= 0.005:
-            # The only advice for a normal part is to compact, so give it once.
-            yield from finding_lines({**finding, "remedy": NO_ACTION} if has_advised else finding)
-            has_advised |= finding["remedy"] != NO_ACTION
+    yield from _owners("resource", report["resources"])
+    yield from _owners("namespace", report["namespaces"])
     if not report["tree"]["size"]:
         return
     yield ""
@@ -82,25 +88,58 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield ""
     yield "Largest keys, with their history (size, revisions):"
     for key in report["top_keys"]:
-        yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {key['key']}"
+        yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {_short(key['key'])}"
+
+
+def verdict_lines(verdict: Mapping[str, str]) -> Iterator[str]:
+    yield f"{verdict['text']} {verdict['culprit']}".rstrip()
+    if verdict["detail"]:
+        yield verdict["detail"]
 
 
 def finding_lines(finding: Mapping[str, Any]) -> Iterator[str]:
     """Yield a finding as its share and its text, followed by the evidence and the advice."""
     yield f"{100 * finding['share']:3.0f} %  {finding['text']}"
-    details = [] if finding["normal"] else [*_pace(finding), *finding["evidence"]]
-    if finding["compaction_helps"] and not finding["normal"]:
+    if finding["normal"] and finding["share"] < EVIDENCE_SHARE:
+        return
+    details = [*_pace(finding), *finding["evidence"]]
+    if finding["compaction_helps"]:
         details.append(f"Compaction would free {human_bytes(finding['compaction_frees'])}.")
     elif not finding["normal"]:
         details.append("Compaction will not help.")
-    for paragraph in (" ".join(details), finding["remedy"]):
-        if paragraph != NO_ACTION:
-            yield from _WRAPPER.wrap(paragraph)
+    yield from _WRAPPER.wrap(" ".join(details))
+    # A command in backticks stays on one line, so that it can be copied.
+    remedy = re.sub(r"`[^`]*`", lambda found: found[0].replace(" ", "\0"), finding["remedy"])
+    yield from (line.replace("\0", " ") for line in _WRAPPER.wrap(remedy))
+
+
+def _owners(title: str, rows: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    if not rows:
+        return
+    yield ""
+    yield f"By {title} (live data, history, objects):"
+    for row in rows[:ROWS_SHOWN]:
+        sizes = f"{human_bytes(row['live']):>8} {human_bytes(row['history']):>9}"
+        yield f"  {sizes} {row['objects']:>8,}  {row['name']:<28} {row['prefix']}".rstrip()
+    if rest := rows[ROWS_SHOWN:]:
+        size = human_bytes(sum(row["live"] + row["history"] for row in rest))
+        yield f"  The others have {size} in all; -w json lists them."
+
+
+def _growth(growth: Mapping[str, Any]) -> Iterator[str]:
+    yield growth["text"]
+    if growth["prefixes"]:
+        yield "What grew (live data, history, keys):"
+    for part in growth["prefixes"]:
+        sizes = f"{signed_bytes(part['live']):>8} {signed_bytes(part['history']):>9}"
+        yield f"  {sizes} {part['keys']:>+8,}  {_short(part['prefix']) or '(all keys)'}"
+    yield growth["forecast"]
+    yield ""
 
 
 def _pace(finding: Mapping[str, Any]) -> Iterator[str]:
     """Yield how fast a finding's keys were written and when, if that is known."""
-    if "since" not in finding:
+    if "since" not in finding or finding["writes"] < 2:
         return
     writes, seconds = finding["writes"], max(1, finding["until"] - finding["since"])
     units = ("second", 1), ("minute", 60), ("hour", 3_600)
@@ -110,12 +149,16 @@ def _pace(finding: Mapping[str, Any]) -> Iterator[str]:
     yield f"{counted(writes, 'write')} in {span} ({rate}), between {_period(finding)}."
 
 
+def _short(key: str) -> str:
+    return one_line(key, KEY_LENGTH_MAX)
+
+
 def _period(part: Mapping[str, Any]) -> str:
     return f"{show_time(part['since'])} and {show_time(ceil(part['until']))}"
 
 
 def _tree(node: Mapping[str, Any], size_min: float, depth: int) -> Iterator[str]:
-    name = node["prefix"] or "(all keys)"
+    name = _short(node["prefix"]) or "(all keys)"
     counts = f"{human_bytes(node['size']):>8} {node['revisions']:>9,} {node['keys']:>8,}"
     yield f"  {counts}  {'  ' * (depth - 1)}{name}"
     for part in node["parts"]:
@@ -124,6 +167,9 @@ def _tree(node: Mapping[str, Any], size_min: float, depth: int) -> Iterator[str]
 
 
 def _fields(report: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
+    verdict = report["verdict"]
+    yield from (("Verdict", verdict["text"]), ("Severity", verdict["severity"]))
+    yield "Fix", verdict["fix"]
     for name in ("file", *_PARTS, "keys", "revisions"):
         yield name.capitalize(), report[name]
     for finding in report["findings"]:
@@ -162,4 +208,4 @@ def _steps(report: KeyReport) -> Iterator[str]:
     if len(lines) > LINES_SHOWN:
         yield f"    ({len(lines) - LINES_SHOWN:,} more lines; -w json has them all)"
     if report.has_hidden_parts:
-        yield "Secrets are hidden. Pass --show-secrets to see them."
+        yield "Whatever could be a secret is shown as its size. Pass --show-secrets to see it."

@@ -39,6 +39,7 @@ STORIES = [
         on_kubernetes(kubernetes.scanner_reports),
         "trivy-operator keeps 60 VulnerabilityReports in six namespaces, each with its own owner.",
         names=("VulnerabilityReport", "60", "trivy-operator"),
+        quota="8MB",
         compaction_helps=False,
         never=("Lease", "shop"),
     ),
@@ -86,9 +87,7 @@ STORIES = [
         "free-pages",
         on_etcd(plain.free_pages),
         "The file was compacted but not defragmented, and is 98 % free pages.",
-        names=("free", "defrag"),
-        compaction_helps=False,
-        never=("/config/", "/cache/"),
+        culprits=0,
     ),
     Story(
         "lukewarm-keys",
@@ -105,6 +104,7 @@ STORIES = [
         names=("/scheduler/current-run", "454"),
         compaction_helps=True,
         never=("created 907", "created 908", "/config/"),
+        culprits=0,
     ),
     Story(
         "patroni",
@@ -113,6 +113,7 @@ STORIES = [
         names=("/service/orders-db/", "xlog_location"),
         compaction_helps=True,
         never=("conn_url",),
+        culprits=0,
     ),
     Story(
         "apisix",
@@ -121,5 +122,6 @@ STORIES = [
         names=("/apisix/", "update_time"),
         compaction_helps=True,
         never=("create_time",),
+        culprits=0,
     ),
 ]

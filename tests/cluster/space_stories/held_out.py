@@ -221,6 +221,7 @@ HELD_OUT = [
         names=("by-dev/meta/snapshots/", "3,200"),
         compaction_helps=False,
         never=("session", "gid"),
+        quota="1MB",
     ),
     Story(
         "held-out-7",

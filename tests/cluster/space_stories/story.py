@@ -26,12 +26,14 @@ class Story(NamedTuple):
     record: Recorder
     cause: str
     names: tuple[str, ...] = ()
-    """Strings that the first `culprits` findings contain between them."""
+    """Strings that the first `culprits` findings contain; the first one, if it is 0."""
     compaction_helps: bool | None = None
     """Whether a compaction frees most of the culprit's space. None if the culprits differ."""
     never: tuple[str, ...] = ()
     """Strings that those findings do not contain: bystanders, wrong counts and secrets."""
     culprits: int = 1
+    quota: str = ""
+    """A quota against which the cause matters, if it is no fault by itself."""
 
     @property
     def healthy(self) -> bool:

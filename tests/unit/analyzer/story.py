@@ -36,6 +36,7 @@ class Story:
     def __init__(self) -> None:
         self.changes: list[Change] = []
         self.revision = 1
+        self.compacted = 0
         self.leases: dict[int, int] = {}
 
     def put(self, key: str, value: bytes | str = b"", lease: int = 0) -> None:
@@ -46,7 +47,7 @@ class Story:
 
     def compact(self, revision: int = 0) -> None:
         """Compact at a revision, by default the newest."""
-        revision = revision or self.revision
+        revision = self.compacted = revision or self.revision
         last = row_key(revision, 0)
         newest = {change[1]: change for change in self.changes if change[0] <= last}
         kept = [change for change in newest.values() if change[2] is not None]
@@ -71,6 +72,8 @@ class Story:
             writer = BboltWriter(file)
             writer.add_bucket(b"key", rows)
             writer.add_bucket(b"lease", leases)
+            if self.compacted:
+                writer.add_bucket(b"meta", [(b"finishedCompactRev", row_key(self.compacted, 0))])
             writer.finish()
         return str(path)
 

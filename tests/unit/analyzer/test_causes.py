@@ -15,28 +15,35 @@ from hypothesis import strategies as st
 from esker.analyzer import analysis, samples
 from esker.analyzer.findings import Cause, FileFacts, Finding, Settings
 from esker.analyzer.groups import shape
-from esker.analyzer.report import make_report
+from esker.analyzer.report import SpaceReport, make_report
+from esker.analyzer.verdict import Fix
 from tests.examples import examples
 from tests.unit.analyzer.story import Story
 
 DAY = 24 * 3600
 
 
-def findings(story: Story, known: Settings | None = None, **facts: Any) -> list[Finding]:
+def report(story: Story, known: Settings | None = None, **facts: Any) -> SpaceReport:
     histories = story.histories()
     keys, size = histories.items(), histories.size
-    file = FileFacts(
-        size, size, 2, story.revision, facts.pop("compacted", 0), story.leases, **facts
-    )
+    facts = {"is_etcd": True, "compact_revision": story.compacted, **facts}
+    file = FileFacts(size, size, 2, story.revision, leases=story.leases, **facts)
     file.settings = known or Settings()
     file.used_leases = {history.lease for _, history in keys}
-    return make_report(
-        keys, samples.collect([story.changes], samples.choose(keys)), file, b""
-    ).findings
+    return make_report(keys, samples.collect([story.changes], samples.choose(keys)), file, b"")
 
 
-def causes(story: Story, known: Settings | None = None) -> list[Finding]:
-    return [finding for finding in findings(story, known) if not finding.normal]
+def findings(story: Story, known: Settings | None = None, **facts: Any) -> list[Finding]:
+    return report(story, known, **facts).findings
+
+
+def causes(story: Story, known: Settings | None = None, **facts: Any) -> list[Finding]:
+    return [finding for finding in findings(story, known, **facts) if not finding.normal]
+
+
+def causes_when_full(story: Story, **facts: Any) -> list[Finding]:
+    """The causes if the database has reached its quota in spite of compactions."""
+    return causes(story, Settings(story.histories().size, auto_compaction=True), **facts)
 
 
 def heartbeat_with_equal_values(story: Story) -> None:
@@ -154,12 +161,14 @@ def normal_updates_without_compaction(story: Story) -> None:
         (keys_with_random_names, Cause.PILE, "/users/"),
     ],
 )
-def test_the_cause_is_reported(write: Callable[[Story], None], cause: Cause, where: str) -> None:
+def test_the_cause_of_a_full_database(
+    write: Callable[[Story], None], cause: Cause, where: str
+) -> None:
     story = Story()
     for number in range(20):
         story.put(f"/other/{number}", "something")
     write(story)
-    found = causes(story)
+    found = causes_when_full(story)
     assert [(each.cause, each.prefix.decode()) for each in found] == [(cause, where)]
     assert where in found[0].text
     assert found[0].remedy.endswith(".")
@@ -194,15 +203,45 @@ def nothing(_story: Story) -> None:
     pass
 
 
+def edited_configuration(story: Story) -> None:
+    for edit in range(10):
+        story.put("/config", str(edit) * 60_000)
+
+
+def job_with_many_completions(story: Story) -> None:
+    metadata = {"ownerReferences": [{"kind": "Job", "name": "render"}]}
+    for name in (f"ci/render-{number}" for number in range(50)):
+        pod = k8s("Pod", name, "m", metadata=metadata, status={"phase": "Succeeded"})
+        story.put(f"/registry/pods/{name}", pod)
+
+
+def approved_signing_requests(story: Story) -> None:
+    status = {"conditions": [{"type": "Approved", "status": "True"}]}
+    fields: Any = {"metadata": {"generateName": "csr-"}, "status": status}
+    for number in range(600):
+        request = k8s("CertificateSigningRequest", f"/csr-{number}", "kubelet", **fields)
+        story.put(f"/registry/certificatesigningrequests/csr-{number}", request)
+
+
 @pytest.mark.parametrize(
     "write",
     [
+        edited_configuration,
+        job_with_many_completions,
+        approved_signing_requests,
         static_configuration,
         normal_updates_without_compaction,
         regularly_compacted,
         services_with_short_leases,
         new_database,
         nothing,
+        heartbeat_with_equal_values,
+        counter,
+        lock_with_one_key,
+        lock_with_a_new_session_for_each_try,
+        deleted_objects,
+        new_keys_only,
+        one_huge_value,
     ],
 )
 def test_a_healthy_database_has_no_cause(write: Callable[[Story], None]) -> None:
@@ -241,14 +280,16 @@ def test_multiple_passes_give_the_same_report(
     assert essence() == expected
 
 
-def test_a_lock_is_reported_with_its_lease_and_rate() -> None:
+def test_a_polled_lock_is_reported_with_its_lease_and_rate() -> None:
     story = Story()
-    lock_with_one_key(story)
-    for number in range(200):
+    story.put("/locks/backup/694d7a2b3c4d5e00", lease=0x694D7A2B3C4D5E00)
+    for _ in range(2):
+        lock_with_one_key(story)
+    for number in range(400):
         story.put(f"/other/{number}")
     story.leases[0x694D7A2B3C4D5E6F] = 60
     (found,) = causes(story)
-    assert "75% of all revisions" in found.evidence[0]
+    assert "75 % of all revisions" in found.evidence[0]
     assert "lease 694d7a2b3c4d5e6f (TTL 60 s)" in found.evidence[1]
 
 
@@ -258,7 +299,7 @@ def test_unrelated_culprits_are_not_merged() -> None:
         story.put(f"/app/results/{number}", b"v" * 900)
         story.put("/app/config/a", json.dumps({"seen": number, "rest": "x" * 400}))
         story.put("/app/config/b", json.dumps({"load": number, "rest": "x" * 300}))
-    assert [each.prefix for each in causes(story)] == [
+    assert [each.prefix for each in causes_when_full(story)] == [
         b"/app/results/",
         b"/app/config/a",
         b"/app/config/b",
@@ -321,6 +362,7 @@ def test_a_fight_is_found_among_the_status_writes_that_it_causes() -> None:
             {"manager": "operator", "fieldsV1": {"f:status": {}}},
         ]
         fields = {"spec": turn % 2, "status": write - turn, "metadata": {"managedFields": managers}}
+        fields["data"] = "x" * 2000
         story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", **fields))
     assert causes(story)[0].text.startswith("a and b are fighting over spec of App shop/web")
 
@@ -329,7 +371,7 @@ def test_a_rewritten_key_that_is_gone_is_said_to_be() -> None:
     story = Story()
     counter(story)
     story.delete("stats:requests")
-    assert "It has been deleted since." in causes(story)[0].evidence
+    assert "It has been deleted since." in findings(story)[0].evidence
 
 
 def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
@@ -337,7 +379,7 @@ def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
     for time in range(200):
         metadata = {"managedFields": [{"manager": "sync", "time": str(time)}]}
         story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", metadata=metadata))
-    assert causes(story)[0].text.endswith("only managedFields or the order of items changed.")
+    assert findings(story)[0].text.endswith("only managedFields or the order of items changed.")
 
 
 def test_labels_do_not_reveal_secrets() -> None:
@@ -346,7 +388,7 @@ def test_labels_do_not_reveal_secrets() -> None:
         metadata = {"labels": {"token": "hunter2"}}
         value = k8s("Run", f"a/run-{number}", "ci", metadata=metadata, spec="x" * 4000)
         story.put(f"/registry/runs/a/run-{number}", value)
-    assert "They are labeled token=<hidden>." in causes(story)[0].evidence
+    assert "Their labels include token." in causes_when_full(story)[0].evidence
 
 
 def test_the_shape_of_a_long_key_is_short() -> None:
@@ -357,28 +399,92 @@ def test_the_shape_of_a_long_key_is_short() -> None:
 def test_a_ttl_that_is_set_is_not_recommended() -> None:
     story = Story()
     backups(story, "daily", 50, spec={"ttlSecondsAfterFinished": 9}, status={"phase": "Failed"})
-    assert "already have a TTL" in causes(story)[0].remedy
+    assert causes(story) == []
+    assert "already have a TTL" in causes_when_full(story)[0].remedy
 
 
 @pytest.mark.parametrize(
     ("auto_compaction", "compacted", "is_recommended"),
-    [(True, 0, False), (None, 5, False), (None, 0, True), (False, 5, True)],
+    [(True, 0, False), (None, 5, False), (None, 0, True), (False, 0, True)],
 )
-def test_auto_compaction_is_recommended_only_if_it_is_off(
+def test_auto_compaction_is_recommended_only_if_nothing_compacts(
     auto_compaction: bool | None, compacted: int, is_recommended: bool
 ) -> None:
     story = Story()
     deleted_objects(story)
-    found = findings(story, Settings(None, auto_compaction), compacted=compacted, is_etcd=True)
-    assert ("--auto-compaction-retention" in found[0].remedy) == is_recommended
+    verdict = report(story, Settings(None, auto_compaction), compact_revision=compacted).verdict
+    assert ("--auto-compaction-retention" in verdict.text) == is_recommended
 
 
-@pytest.mark.parametrize("write", [static_configuration, new_database, regularly_compacted])
-def test_a_full_database_always_has_a_finding(write: Callable[[Story], None]) -> None:
+def test_history_that_makes_way_for_writes_needs_nothing() -> None:
     story = Story()
-    write(story)
-    assert causes(story, Settings(quota=story.histories().size))
-    assert not all(each.normal for each in findings(story, alarms=["NOSPACE"]))
+    counter(story)
+    size = story.histories().size
+    found = report(story, Settings(size, True, reclaimable=size // 2), is_etcd=False)
+    assert found.verdict.fix is Fix.NONE
+    assert all(each.normal for each in found.findings)
+
+
+def test_a_few_large_values_need_a_larger_quota() -> None:
+    story = Story()
+    one_huge_value(story)
+    assert report(story, Settings(story.histories().size)).verdict.fix is Fix.QUOTA
+
+
+def test_a_compaction_long_ago_does_not_count() -> None:
+    story = Story()
+    counter(story)
+    quota = Settings(2 * story.histories().size)
+    assert report(story, quota, compact_revision=2).verdict.fix is Fix.COMPACTION
+
+
+def test_a_loop_over_many_objects_is_a_fault_despite_compactions() -> None:
+    story = Story()
+    for write in range(30):
+        for name in (f"shop/app-{number}" for number in range(60)):
+            value = k8s("App", name, "sync", spec="x" * 10_000, status={"lastSync": write})
+            story.put(f"/registry/apps/{name}", value)
+    assert [each.cause for each in causes(story, compact_revision=1)] == [Cause.HOT]
+
+
+def test_a_large_key_that_is_mostly_history_is_not_called_live_data() -> None:
+    story = Story()
+    for _ in range(7):
+        story.put("color", "x" * 250_000)
+    found = report(story, Settings(2_000_000), alarms=["NOSPACE"])
+    assert (found.verdict.fix, found.findings[0].cause) == (Fix.COMPACTION, Cause.UNCHANGED)
+
+
+def test_siblings_get_one_finding() -> None:
+    """APISIX writes a marker to each of its directories whenever it starts."""
+    story = Story()
+    for _ in range(50):
+        for name in ("routes", "upstreams", "services", "plugins", "consumers", "ssls", "protos"):
+            story.put(f"/apisix/{name}/", "init_dir")
+    assert [each.text for each in findings(story)] == [
+        "7 keys under /apisix/: written 350 times; the value stayed the same."
+    ]
+
+
+def test_a_part_is_not_presented_as_the_whole() -> None:
+    story = Story()
+    deleted_objects(story)
+    assert findings(story)[0].text.startswith("450 of 500 keys under /objects/: deleted")
+
+
+def test_a_fight_includes_the_pods_that_it_replaces() -> None:
+    story = Story()
+    owned = {"ownerReferences": [{"kind": "Deployment", "name": "web"}]}
+    for write in range(200):
+        managers = [{"manager": "ab"[write % 2], "fieldsV1": {"f:spec": {}}}]
+        fields: Any = {"spec": write % 2, "metadata": {"managedFields": managers}}
+        story.put("/registry/deployments/shop/web", k8s("Deployment", "shop/web", "", **fields))
+        pod = k8s("Pod", f"shop/web-{write}", "", metadata=owned, spec="x" * 3000)
+        story.put(f"/registry/pods/shop/web-{write}", pod)
+        story.delete(f"/registry/pods/shop/web-{write}")
+    (found,) = findings(story)
+    assert (found.cause, found.normal) == (Cause.FIGHT, False)
+    assert "The size includes 200 Pods of Deployment shop/web." in found.evidence
 
 
 KEYS = st.lists(st.sampled_from(["/", "a", "1", "-", ":", "/registry/pods/", "\n"]), min_size=1)
@@ -402,11 +508,19 @@ def test_findings_cover_every_byte_once(
     assert all(each.text.isprintable() for each in found)
 
 
-def test_a_pile_gets_a_quota_command_only_where_that_can_help() -> None:
-    story = Story()
-    for number in range(3000):
-        story.put(f"/my jobs/job-{number}", "x" * 500)
-    assert causes(story)[0].remedy.endswith("`eskerctl quota set '/my jobs/' 2MB`.")
-    assert "quota" not in findings(story, is_etcd=True)[0].remedy
-    limited = causes(story, Settings(limited_prefixes=("/my",)))
-    assert limited[0].remedy.endswith("A quota limits them: see `eskerctl quota`.")
+def test_a_quota_is_offered_only_for_data_that_may_be_lost() -> None:
+    def remedy(kind: str, directory: str, **facts: Any) -> str:
+        story = Story()
+        for number in range(3000):
+            story.put(
+                f"{directory}{number}", k8s(kind, f"shop/{number}", "m") if kind else "x" * 99
+            )
+        return causes_when_full(story, **{"is_etcd": False, **facts})[0].remedy
+
+    assert "`eskerctl quota set '/my k8s/events/shop/' 1MB`" in remedy(
+        "Event", "/my k8s/events/shop/"
+    )
+    assert "quota" not in remedy("Event", "/registry/events/shop/", is_etcd=True)
+    for kind, directory in (("ConfigMap", "/registry/configmaps/shop/"), ("", "/vault/logical/")):
+        assert "quota set" not in remedy(kind, directory)
+        assert f"Avoid a quota on {directory}, which" in remedy(kind, directory)

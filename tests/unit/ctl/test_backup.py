@@ -169,7 +169,7 @@ def test_a_point_outside_the_backup_gets_one_line(backup: Backup, moment: str, c
     assert restore(backup, "--to", moment)[0] == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert "is outside the backup" in line
-    assert line.endswith("(revisions 1 to 60). Without --to, you get the latest point")
+    assert line.endswith("(revisions 1 to 60). Give a time or revision in that range")
     assert list(backup.path.parent.iterdir()) == [backup.path]
 
 

@@ -115,7 +115,7 @@ def test_repeated_repairs_are_reported() -> None:
         ({"size": 2 * GIB - 1000, **ETCD}, "fragmented", "the file uses 2.1 GB of the 2.1 GB"),
         ({"size": GIB, **BY_SPACE}, "fragmented", "defragments itself"),
         ({"auto_compaction": True, **LONG_HISTORY}, "history", "lower --auto-compaction"),
-        ({"compact_revision": 0, **LONG_HISTORY, **ETCD}, "history", "set --auto-compaction"),
+        ({"compact_revision": 0, **LONG_HISTORY, **ETCD}, "history", "set `--auto-compaction"),
         (SLOW, "slow-disk", "127 ms"),
         ({"quota": 16 * GIB}, "large-quota", "exceeds 8.6 GB"),
         ({"certificates": {"peer-trusted-ca-file": 9 * DAY}}, "certificate", "new CA"),
@@ -142,7 +142,7 @@ def test_a_disk_that_has_just_become_slow() -> None:
         (BY_SPACE, 3_000_000, None, ""),
         (ETCD, 3_000_000, CRITICAL, "Most of the growth is history"),
         (ETCD, 100_000, None, ""),
-        ({"compact_revision": 0, **ETCD}, 100_000, WARNING, "set --auto-compaction-retention"),
+        ({"compact_revision": 0, **ETCD}, 100_000, WARNING, "set `--auto-compaction-retention"),
     ],
 )
 def test_growth_counts_unless_compaction_removes_it_in_time(

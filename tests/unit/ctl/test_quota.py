@@ -141,20 +141,19 @@ def test_etcd_lacks_the_quota_rpc(monkeypatch: pytest.MonkeyPatch, capsys: Captu
     [
         (
             {"quota": "4000000", "in_use": "4100000"},
-            "4.1 MB of the 4.0 MB quota is in use. See `eskerctl space` and `eskerctl space"
-            " recover`.",
+            "4.1 MB of the 4.0 MB quota is in use. See `eskerctl space`.",
         ),
         (
             {
                 "quota": "4000000",
                 "in_use": "4100000",
+                "verdict": "Urgent.",
                 "reclaimable": "3000000",
                 "largest_prefix": "/jobs/",
                 "largest_prefix_bytes": "3500000",
             },
-            "4.1 MB of the 4.0 MB quota is in use, of which compaction would free 3.0 MB. The"
-            " largest prefix is /jobs/ with 3.5 MB. See `eskerctl space` and `eskerctl space"
-            " recover`.",
+            "Urgent. 4.1 MB of the 4.0 MB quota is in use, of which compaction would free 3.0 MB."
+            " The largest prefix is /jobs/ with 3.5 MB. See `eskerctl space`.",
         ),
     ],
 )

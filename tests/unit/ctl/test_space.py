@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import html
 import json
 import re
 import threading
@@ -13,6 +14,8 @@ import pytest
 
 from esker.ctl.__main__ import run
 from tests.cluster.space_stories import STORIES
+from tests.cluster.space_stories.healthy import HEALTHY
+from tests.cluster.space_stories.healthy_held_out import HEALTHY_HELD_OUT
 from tests.cluster.space_stories.held_out import HELD_OUT
 from tests.cluster.space_stories.story import Story as Planted
 from tests.etcd_snapshots import unpack
@@ -33,8 +36,8 @@ from tests.unit.ctl.fake_cluster import respond_with
             "created-and-deleted-in-a-loop",
             "/TEST/LOCKER/519a2859a612a05",
         ),
-        ("services-3.5", "deleted-but-not-compacted", "/registry/services/specs/team-"),
-        ("kubernetes-3.6", "deleted-but-not-compacted", "/registry/services/specs/load/svc-"),
+        ("kube-flapping", "readiness-flaps", "/kubernetes.io/pods/shop/checkout-bcfc8fbc9-"),
+        ("kube-cbor", "rewritten-often", "/registry/db.example/databases/data/tenant-"),
     ],
 )
 def test_the_cause_is_reported(
@@ -59,21 +62,128 @@ def output(capsys: pytest.CaptureFixture[str], *arguments: object) -> str:
     return capsys.readouterr().out
 
 
+def report_on(capsys: pytest.CaptureFixture[str], path: object, *flags: object) -> Any:
+    return json.loads(output(capsys, "--from", path, "-w", "json", *flags))
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["kube-healthy", "patroni-healthy", *(story.name for story in HEALTHY + HEALTHY_HELD_OUT)],
+)
+def test_a_healthy_database_gets_no_accusation(
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    report = report_on(capsys, unpack(name, tmp_path))
+    assert [each["text"] for each in report["findings"] if each["remedy"]] == []
+    assert all(each["normal"] for each in report["findings"])
+    allowed = ["none"] if report["compact_revision"] else ["none", "compaction"]
+    assert report["verdict"]["fix"] in allowed
+
+
+@pytest.mark.parametrize(
+    ("name", "quota", "severity", "fix", "start"),
+    [
+        ("kube-healthy", "", "none", "none", "Nothing needs doing: the database is at 1.4 MB, und"),
+        ("kube-healthy", "1.5MB", "critical", "client", "Urgent: the database is at 1.4 MB, 95 %"),
+        ("kube-flapping", "", "advice", "client", "Not urgent, at 12 MB, under 1 % of the default"),
+        ("kube-flapping", "13MB", "critical", "compaction", "Urgent: the database is at 12 MB"),
+        ("free-pages", "", "none", "none", "Nothing needs doing"),
+        ("free-pages", "2.5MB", "warning", "defragmentation", "Act soon: the database is at 2.2"),
+        ("live-keys", "", "critical", "client", "Urgent: the NOSPACE alarm rejects writes"),
+        ("live-keys", "3MB", "critical", "alarm", "Urgent: the NOSPACE alarm rejects writes, alt"),
+        (
+            *("patroni-healthy", "", "advice", "compaction"),
+            "Never compacted, and 99 % is history: set `--auto-compaction-retention=1h`",
+        ),
+    ],
+)
+def test_the_first_line_is_the_verdict(  # noqa: PLR0917
+    name: str,
+    quota: str,
+    severity: str,
+    fix: str,
+    start: str,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    path, flags = unpack(name, tmp_path), ["--quota", quota] if quota else []
+    verdict = report_on(capsys, path, *flags)["verdict"]
+    assert (verdict["severity"], verdict["fix"]) == (severity, fix)
+    assert verdict["text"].startswith(start)
+    assert output(capsys, "--from", path, *flags).startswith(verdict["text"])
+    page = output(capsys, "--from", path, "-w", "html", *flags)
+    assert f'<p class="alone">{html.escape(verdict["text"])}</p>' in page
+    if fix in ("compaction", "defragmentation"):
+        assert not re.search("delete|revoke", verdict["text"] + verdict["detail"])
+
+
+def test_flapping_pods_are_one_finding(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    text = output(capsys, "--from", unpack("kube-flapping", tmp_path))
+    assert (
+        " 66 %  The readiness of 12 of 120 Pods of Deployment shop/checkout flaps (252 writes)."
+        " That rewrites the Endpoints, EndpointSlice, Deployment and ReplicaSet."
+    ) in text
+    assert "Look at their readiness probe" in text
+
+
+def test_no_address_changes_when_pods_flap(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    key, path = "/kubernetes.io/services/endpoints/shop/checkout", unpack("kube-flapping", tmp_path)
+    steps = json.loads(output(capsys, "explain", key, "--from", path, "-w", "json"))["steps"]
+    fields = {re.sub(r"\d+", "", each["path"]) for step in steps for each in step["changes"]}
+    assert "subsets[].addresses[]" in fields
+    assert not any(field.endswith((".ip", ".name")) for field in fields)
+
+
+def test_custom_resources_in_cbor(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    path = unpack("kube-cbor", tmp_path)
+    text = output(capsys, "--from", path)
+    assert "kopf wrote 4 Databases in data 410 times; only status.probe.checkedAt changed." in text
+    text = output(capsys, "explain", "/registry/db.example/databases/data/tenant-1", "--from", path)
+    assert "kind: Database" in text
+    assert "password: <8 bytes>" in text
+
+
+def test_kubernetes_by_resource_and_namespace(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = unpack("kube-healthy", tmp_path)
+    report = report_on(capsys, path)
+    assert [(row["name"], row["objects"]) for row in report["resources"][:2]] == [
+        ("Secrets", 10),
+        ("Pods", 121),
+    ]
+    assert [row["name"] for row in report["namespaces"][:2]] == ["portal", "shop"]
+    for table in ("resources", "namespaces"):
+        assert sum(row["live"] for row in report[table]) == report["live"]
+    assert "By namespace (live data, history, objects):" in output(capsys, "--from", path)
+
+
+@pytest.mark.parametrize("key", ["/a\0b", "/a\\x00\0", "/a\x85\n", "/a\\b"])
+def test_explain_takes_a_key_as_the_report_shows_it(
+    key: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    story = Story()
+    story.put(key, "1")
+    path = story.file(tmp_path / "db")
+    shown = report_on(capsys, path)["top_keys"][0]["key"]
+    assert output(capsys, "explain", shown, "--from", path).startswith(f"{shown}: 1 revision")
+
+
 @pytest.mark.parametrize("story", [*STORIES, *HELD_OUT], ids=lambda story: story.name)
 def test_a_planted_cause_is_named(
     story: Planted, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    report = json.loads(output(capsys, "--from", unpack(story.name, tmp_path), "-w", "json"))
+    flags = ["--quota", story.quota] if story.quota else []
+    report = report_on(capsys, unpack(story.name, tmp_path), *flags)
     found = [each for each in report["findings"] if not each["normal"]]
     assert bool(found) != story.healthy
-    top = found[: story.culprits]
+    top = report["findings"][: max(1, story.culprits)]
     text = " ".join(" ".join([each["text"], *each["evidence"], each["remedy"]]) for each in top)
     assert [name for name in story.names if name not in text] == []
     assert [name for name in story.never if name in text] == []
-    if story.healthy:
-        leases = next(each for each in report["findings"] if each["cause"] == "heartbeats")
-        assert "Compact the history" in leases["remedy"]
-    elif story.compaction_helps is not None:
+    if story.compaction_helps is not None:
         assert top[0]["compaction_helps"] == story.compaction_helps
 
 
@@ -82,16 +192,11 @@ def test_the_readme_shows_the_real_output(
 ) -> None:
     text = output(capsys, "--from", unpack("kubernetes-controllers-3.6", tmp_path))
     readme = (Path(__file__).parents[3] / "README.md").read_text()
-    shown = readme[readme.index(" 31 %  Helm") :].partition("...")[0]
-    assert shown in text
+    shown = readme[readme.index("Never compacted") :].partition("```")[0]
+    for part in shown.split("..."):
+        assert part.strip() in text
     assert "autoscaler and gitops-sync are fighting over spec.replicas" in shown
     assert "only status.reconciledAt changed" in shown
-
-
-def test_the_report_starts_with_the_alarm(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert output(capsys, "--from", unpack("live-keys", tmp_path)).startswith("The NOSPACE alarm")
 
 
 def test_explain_shows_an_object_as_yaml_after_a_summary(
@@ -139,7 +244,7 @@ def test_explain_shows_the_difference_between_revisions(
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].startswith("/micro/registry/shop.orders/node-1: 150 revisions")
     assert any("only the order of the fields or items changed" in line for line in lines[1:3])
-    assert any('"name": "subscriber-a"' in line for line in lines)
+    assert any('"name": "<12 bytes>"' in line for line in lines)
     assert run(["space", "--from", path, "explain", "/missing"]) == 1
 
 
@@ -207,7 +312,7 @@ def test_a_report_in_a_progress_response_is_ignored(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """That report may predate the command."""
-    report = {"first_revision": 1, "last_revision": 1, "findings": []}
+    report = {"first_revision": 1, "last_revision": 1, "verdict": {}, "findings": []}
     requested = threading.Event()
 
     def call(path: str, body: Any, _endpoint: str) -> Any:

@@ -14,7 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.analyzer.source import open_source
-from esker.objects import compare, decode, is_secret, render, schema
+from esker.objects import compare, decode, render, schema
+from esker.objects.cbor import CBOR_MAGIC
 from esker.objects.writers import writer_of
 from tests.etcd_snapshots import unpack
 from tests.examples import examples
@@ -50,8 +51,8 @@ def as_json(data: Any) -> bytes:
 
 
 def test_every_stored_object_is_rendered_as_yaml_with_field_names(stored: Stored) -> None:
-    for key, values in stored.items():
-        text = render(key, values[-1])
+    for values in stored.values():
+        text = render(values[-1])
         assert yaml.load(text, yaml.CSafeLoader)["kind"]
         assert "'#" not in text
 
@@ -66,9 +67,9 @@ def test_an_object_has_the_shape_of_its_json_form(stored: Stored) -> None:
 
 def test_a_change_names_its_fields_and_its_writer(stored: Stored) -> None:
     first, second, third = stored[WEB][-3:]
-    assert compare(WEB, first, second).summary == "autoscaler changed spec.replicas"
-    assert compare(WEB, second, third).summary == "gitops-sync changed spec.replicas"
-    assert compare(WEB, second, third).changes == [("spec.replicas", "10", "8")]
+    assert compare(first, second).summary == "autoscaler changed spec.replicas"
+    assert compare(second, third).summary == "gitops-sync changed spec.replicas"
+    assert compare(second, third).changes == [("spec.replicas", "10", "8")]
 
 
 def test_the_writer_is_found_without_decoding_everything(stored: Stored) -> None:
@@ -100,50 +101,40 @@ def test_unknown_kinds_and_fields_are_shown_by_number() -> None:
 
 
 def test_a_secret_is_shown_only_on_request(stored: Stored) -> None:
-    key = b"/registry/secrets/shop/db"
-    old, new = stored[key]
+    old, new = stored[b"/registry/secrets/shop/db"]
     password = decode(new).data["data"]["password"].decode()
-    assert password not in render(key, new) + repr(compare(key, old, new))
-    assert compare(key, old, new).changes == [("data.password", "<hidden>", "<hidden>")]
-    assert password in render(key, new, reveal=True)
-    assert compare(key, old, new, reveal=True).changes[0].new == password
-    assert not is_secret(WEB, stored[WEB][-1])
+    assert password not in render(new) + repr(compare(old, new))
+    assert [each.path for each in compare(old, new).changes] == ["data.password"]
+    assert password in render(new, reveal=True)
+    assert compare(old, new, reveal=True).changes[0].new == password
 
 
 SECRET = {"apiVersion": "v1", "kind": "Secret"}
 
 
 @pytest.mark.parametrize(
-    ("key", "value"),
+    "content", ["2026-03-01T10:00:00.5Z", "10.0.0.7:2379", "running", "250m", 12, True, None]
+)
+def test_what_cannot_be_a_secret_is_shown(content: object) -> None:
+    assert json.loads(render(as_json({"a": content}))) == {"a": content}
+
+
+@pytest.mark.parametrize(
+    ("data", "secret"),
     [
-        (b"k", as_json(SECRET | {"metadata": {"annotations": {"last-applied": "hunter2"}}})),
-        (b"k", as_json(SECRET | {"stringData": {"a": "hunter2"}})),
-        (b"/registry/secrets/a/b", b'{"kind": "Secret", "data": {"a": "hunter2'),
-        (b"/app/db/password", b"hunter2"),
-        (b"/service/pg/config", as_json({"superuser": {"password": "hunter2"}})),
-        (b"k", as_json({"env": [{"name": "DB_PASSWORD", "value": "hunter2"}]})),
-        (b"k", as_json({"copy": '{"env":[{"name":"API_TOKEN","value":"hunter2"}]}'})),
-        (b"k", as_json({"plugins": {"key-auth": {"key": "hunter2"}}})),
-        (b"k", as_json({"tls": "-----BEGIN EC PRIVATE KEY-----\nhunter2"})),
-        (b"k", as_json({"tokens": ["hunter2"]})),
-        (b"k", as_json({"credentials": {"db": "hunter2"}})),
-        (b"k", b"postgres://ann:hunter2@db/shop"),
-        (b"k", b"password: |\n  hunter2\n"),
-        (b"k", b"env:\n- name: DB_PASSWORD\n  value: hunter2"),
-        (b"k", as_json({"args": ["--password", "hunter2"]})),
-        (b"k", as_json({"headers": {"Authorization": "Bearer hunter2"}})),
-        (b"k", as_json({"user": {"client-key-data": "hunter2"}})),
-        (b"/app/secrets/a", as_json({"apiVersion": "v1", "kind": "Config", "a": "hunter2"})),
-        (b"k", as_json({"manifests": [SECRET | {"data": {"a": "hunter2"}}]})),
-        (b"k", b"user = ann\npassword = hunter2\n"),
+        ({"password": [104, 117]}, "117"),
+        ({"password": {"0": 104, "1": 117}}, "117"),
+        ({"3f2b8c1e-9d4a-4b7e-a1c2-5e6f7a8b9c0d": 1}, "9d4a"),
+        ({"hvs.QxTbLmZqRwKpVdNsYhGc": 1}, "QxTb"),
+        (SECRET | {"metadata.name": "hunter2"}, "hunter2"),
     ],
 )
-def test_secrets_are_hidden(key: bytes, value: bytes) -> None:
-    changed = compare(key, value.replace(b"hunter2", b"hunter3"), value)
-    assert changed.kind == "updated"
-    assert "hunter" not in render(key, value) + repr(changed)
-    assert "hunter2" in render(key, value, reveal=True)
-    assert is_secret(key, value)
+def test_secrets_in_names_and_in_byte_arrays(data: Any, secret: str) -> None:
+    assert secret not in render(as_json(data)) + repr(compare(b"{}", as_json(data)))
+
+
+def test_the_names_in_real_objects_are_shown(stored: Stored) -> None:
+    assert [key for key, values in stored.items() if "<name " in render(values[-1])] == []
 
 
 @pytest.mark.parametrize(
@@ -153,26 +144,32 @@ def test_secrets_are_hidden(key: bytes, value: bytes) -> None:
         (
             {"a": [{"name": "x"}]},
             {"a": [{"name": "w", "n": 1}, {"name": "x"}]},
-            ["a[w].name", "a[w].n"],
+            ["a[0]"],
         ),
+        (
+            {"a": [{"ip": "x", "n": 1}, {"ip": "y"}]},
+            {"a": [{"ip": "y", "n": 1}]},
+            ["a[0]", "a[0].n"],
+        ),
+        ({"a": [{"p": 1}, {"p": 2}, {"p": 3}]}, {"a": [{"p": 2}, {"p": 3}]}, ["a[0]"]),
         ({"a": [1, 2]}, {"a": [1, 3]}, ["a[1]"]),
         ({}, {"labels": {"app": "web"}}, ["labels.app"]),
         ({"a": {"b": 1}}, {"a": 1}, ["a"]),
     ],
 )
 def test_changed_fields(old: Any, new: Any, paths: list[str]) -> None:
-    assert [each.path for each in compare(b"k", as_json(old), as_json(new)).changes] == paths
+    assert [each.path for each in compare(as_json(old), as_json(new)).changes] == paths
 
 
 def test_text_is_compared_by_line() -> None:
-    assert compare(b"k", b"a\nb\nc", b"a\nx\nc").changes == [("line 2", "b", "x")]
-    assert compare(b"k", b"10.0.0.1,10.0.0.2", b"10.0.0.2,10.0.0.1").kind == "reordered"
-    assert compare(b"k", b"12", b"21").kind == "updated"
+    assert compare(b"a\nb\nc", b"a\nx\nc", reveal=True).changes == [("line 2", "b", "x")]
+    assert compare(b"10.0.0.1,10.0.0.2", b"10.0.0.2,10.0.0.1").kind == "reordered"
+    assert compare(b"12", b"21").kind == "updated"
 
 
 @pytest.mark.parametrize("value", ["a\x9b2J", '{"a": "\x9b2J"}'])
 def test_terminal_escapes_are_not_rendered(value: str) -> None:
-    assert "\\u009b2J" in render(b"k", value.encode())
+    assert "\\u009b2J" in render(value.encode(), reveal=True)
 
 
 def nested(depth: int) -> bytes:
@@ -192,15 +189,29 @@ def nested(depth: int) -> bytes:
         protobuf(b"v1", b"Pod", field(1, 5)),
         protobuf(b"v1", b"Pod", field(1, field(8, field(1, 1 << 62)))),
         b"k8s:enc:aescbc:v1:key1:\x00\x01",
+        CBOR_MAGIC + b"\x81" * 100_000,
+        CBOR_MAGIC + b"\x9b" + b"\x7f" * 8,
+        CBOR_MAGIC + b"\xa1\x01\x02",
+        CBOR_MAGIC + b"\x81\xf7",
     ],
-    ids=range(7),
+    ids=range(11),
 )
 def test_hostile_values_are_opaque(value: bytes) -> None:
     assert not decode(value).has_fields
 
 
+def test_cbor_tags_are_not_interpreted() -> None:
+    """Tags 28 and 29 would make an array that contains itself, and 35 a regular expression."""
+    assert decode(CBOR_MAGIC + bytes.fromhex("d81c82d81d00d8236128")).data == [0, "("]
+
+
+@given(st.binary(max_size=40))
+def test_damaged_cbor_never_raises(data: bytes) -> None:
+    assert render(CBOR_MAGIC + b"\x81" + data)
+
+
 def test_deep_unknown_fields_end_in_bytes() -> None:
-    assert "#2" in render(b"k", protobuf(b"a/v1", b"Deep", field(2, nested(2000))))
+    assert "#2" in render(protobuf(b"a/v1", b"Deep", field(2, nested(2000))))
 
 
 JSON = st.recursive(
@@ -223,16 +234,16 @@ def test_damaged_objects_never_raise(stored: Stored, data: st.DataObject) -> Non
     value = bytearray(stored[WEB][-1])
     for _ in range(data.draw(st.integers(1, 3))):
         value[data.draw(st.integers(0, len(value) - 1))] = data.draw(st.integers(0, 255))
-    assert render(WEB, bytes(value))
-    assert compare(WEB, stored[WEB][-2], bytes(value)).summary
+    assert render(bytes(value))
+    assert compare(stored[WEB][-2], bytes(value)).summary
 
 
 @settings(max_examples=examples(40))
 @given(JSON, JSON)
 def test_objects_of_any_shape_never_raise(old: Any, new: Any) -> None:
     before, after = (as_json(SECRET | {"metadata": each}) for each in (old, new))
-    assert render(b"k", after)
-    assert (compare(b"k", before, after).kind == "unchanged") == (before == after)
+    assert render(after)
+    assert (compare(before, after).kind == "unchanged") == (before == after)
 
 
 @pytest.mark.compat

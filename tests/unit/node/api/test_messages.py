@@ -106,7 +106,7 @@ AuthEnableRequest:
 AuthDisableRequest:
 SpaceRequest: prefix 1 bytes, progress 2 bool, fresh 3 bool
 SpaceResponse: header 1 ResponseHeader, percent 2 uint32, report 3 json
-DescribeRequest: key 1 bytes, values 2 bytes[], reveal 3 bool
+DescribeRequest: values 1 bytes[], reveal 2 bool
 DescribeResponse: description 1 json
 TimesResponse: header 1 ResponseHeader, times 2 json
 TopResponse: header 1 ResponseHeader, report 2 json

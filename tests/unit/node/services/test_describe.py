@@ -13,24 +13,23 @@ from esker.node.api.errors import AnalysisFailed, InvalidArgument, TooManyReques
 from esker.node.services import describe
 from esker.node.services.describe import CALLS_MAX, VALUES_MAX, DescribeService
 
-REQUEST = DescribeRequest(b"db", [b'{"password": "new"}', b'{"password": "old"}'])
+REQUEST = DescribeRequest([b'{"password": "new"}', b'{"password": "old"}'])
 
 
 @pytest.mark.gate
 @pytest.mark.parametrize(
-    ("reveal", "shown"), [(False, ["<hidden>", "<hidden>"]), (True, ["old", "new"])]
+    ("reveal", "shown"), [(False, ["<3 bytes>", "<3 bytes>"]), (True, ["old", "new"])]
 )
 async def test_secrets_are_hidden_unless_asked_for(reveal: bool, shown: list[str]) -> None:
-    request = DescribeRequest(REQUEST.key, REQUEST.values, reveal)
+    request = DescribeRequest(REQUEST.values, reveal)
     (found,) = json.loads((await DescribeService().describe(request, None)).description)
     assert found["changes"] == [["password", *shown]]
-    assert (found["secret"], found["plain"]) == (True, reveal)
 
 
 @pytest.mark.parametrize("count", [0, VALUES_MAX + 1])
 async def test_the_number_of_values_is_limited(count: int) -> None:
     with pytest.raises(InvalidArgument):
-        await DescribeService().describe(DescribeRequest(b"k", [b""] * count), None)
+        await DescribeService().describe(DescribeRequest([b""] * count), None)
 
 
 async def test_a_stuck_decoder_is_killed_and_the_queue_is_bounded(

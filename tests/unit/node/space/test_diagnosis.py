@@ -34,6 +34,7 @@ def part(prefix: str, size: int, *parts: dict[str, Any]) -> dict[str, Any]:
 
 
 REPORT = {
+    "verdict": {"text": "Urgent."},
     "findings": [{"text": "Jobs pile up.", "normal": False}],
     "compaction_frees": 1 << 20,
     "tree": part(
@@ -44,6 +45,7 @@ REPORT = {
     ),
 }
 FOUND = {
+    "verdict": "Urgent.",
     "reclaimable": str(1 << 20),
     "largest_prefix": "/jobs/old/",
     "largest_prefix_bytes": str(40 << 20),
@@ -178,13 +180,13 @@ async def test_prefix_is_hidden_while_authentication_is_enabled(full: Full) -> N
 
 def test_a_prefix_is_named_instead_of_a_part_that_has_less_than_half() -> None:
     tree = part("", 100, part("/a/", 60, part("/a/1/", 20), part("/a/2/", 20), part("/a/3/", 20)))
-    assert findings({"compaction_frees": 0, "tree": tree})["largest_prefix"] == "/a/"
+    assert findings(REPORT | {"tree": tree})["largest_prefix"] == "/a/"
 
 
 @pytest.mark.parametrize("root", ["", "/"])
 def test_the_largest_prefix_is_named_even_if_it_has_less_than_half(root: str) -> None:
     tree = part(root, 100, part("/a/", 30), part("/b/", 40), part("/c/", 30))
-    found = findings({"compaction_frees": 0, "tree": tree})
+    found = findings(REPORT | {"tree": tree})
     assert (found["largest_prefix"], found["largest_prefix_bytes"]) == ("/b/", "40")
 
 

@@ -133,8 +133,13 @@ function partsOf(node, area) {
 function tilesOf(node, { x, y, width, height }, context) {
   const parts = partsOf(node, width * height);
   const places = tiles(parts.map((part) => part.size), width, height);
+  const siblings = parts.filter((part) => part.node).map((part) => part.name);
   return parts.map((part, at) =>
-    tile(part, { ...places[at], x: x + places[at].x, y: y + places[at].y }, context)
+    tile(
+      { ...part, siblings },
+      { ...places[at], x: x + places[at].x, y: y + places[at].y },
+      context,
+    )
   );
 }
 
@@ -198,14 +203,26 @@ function opens(node, area, { top, marks }) {
     (node === top || marked || drawn.reduce((sum, part) => sum + part.size, 0) > node.size / 3);
 }
 
-// Drop the middle of a name that does not fit: its end is what tells it from its neighbors.
-function shortened({ node, name, keys }, width) {
+// The number of characters that all these names end with.
+function sharedEnding([first = "", ...others]) {
+  let length = 0;
+  const isShared = () => others.every((name) => name.endsWith(first.slice(-length - 1)));
+  while (others.length && length < first.length - 1 && isShared()) length++;
+  return length;
+}
+
+// Cut a long name down to a part in which it differs from its siblings.
+function shortened({ node, name: whole, keys, siblings = [] }, width) {
   const room = Math.floor(width / CHARACTER);
-  if (name.length <= room) return name;
+  if (whole.length <= room) return whole;
   if (!node) return `+${count(keys)}`;
-  return room < 16
-    ? name
-    : `${name.slice(0, Math.floor(room / 3))}…${name.slice(Math.floor(room / 3) + 1 - room)}`;
+  const head = whole.slice(0, Math.max(1, room - 1));
+  const isUnique = siblings.filter((other) => other.startsWith(head)).length < 2;
+  if (room < 16 && isUnique) return `${head}…`;
+  const name = whole.slice(0, whole.length - sharedEnding(siblings));
+  if (name.length < room) return `${name}…`;
+  const start = room < 16 ? 0 : Math.floor(room / 3);
+  return `${name.slice(0, start)}…${name.slice(start + 1 - Math.max(2, room))}`;
 }
 
 export const badge = ({ number, normal }) =>

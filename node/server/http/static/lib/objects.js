@@ -1,55 +1,57 @@
-// Kubernetes objects and secrets. The page only suspects them. The server decodes and hides them
-// (esker/objects), so that the console and eskerctl show the same.
+// Hidden values and Kubernetes objects. The server decodes and hides them (esker/objects), so that
+// the console and eskerctl show the same.
 
 import { call } from "./api.js";
-import { fromBase64, keyText, startsWith, toBytes, visible } from "./bytes.js";
+import { fromBase64, startsWith, toBytes, visible } from "./bytes.js";
 import { h } from "./dom.js";
 import { plural } from "./format.js";
 
-const PROTOBUF = toBytes("k8s\0");
-const ENCRYPTED = toBytes("k8s:enc:");
+// Protobuf, encryption and CBOR.
+const ENCODINGS = [toBytes("k8s\0"), toBytes("k8s:enc:"), Uint8Array.of(0xd9, 0xd9, 0xf7)];
 const SUMMARIES = 4;
 const lenient = new TextDecoder();
 // A member accepts 2 MB in a request by default.
 const REQUEST_CHARACTERS = 2e6;
 
-// This must match at least what esker/objects/secrets.py hides. An escape could spell any word.
-const SUSPECTS = [
-  /pass|pwd|secret|token|credential|(api|private|access|signing|encryption)[-_ ]?key/iu,
-  /:\/\/[^\s/@]{1,400}@/u,
-  /\\u00[2-7]/iu,
-];
+// Any value may hold a secret, so all are hidden until the user asks. The choice lasts for the tab.
+export const areValuesShown = () => sessionStorage.getItem("values") === "shown";
 
-function needs(kv) {
+export const valuesButton = (changed) =>
+  h("button", {
+    type: "button",
+    onclick: () => {
+      sessionStorage.setItem("values", areValuesShown() ? "hidden" : "shown");
+      changed();
+    },
+  }, areValuesShown() ? "Hide values" : "Show values");
+
+function isObject(kv) {
   const bytes = fromBase64(kv.value);
-  if (startsWith(bytes, PROTOBUF) || startsWith(bytes, ENCRYPTED)) return true;
+  if (ENCODINGS.some((start) => startsWith(bytes, start))) return true;
   const text = lenient.decode(bytes);
-  const has = (...words) => words.every((word) => text.includes(word));
-  const both = `${keyText(fromBase64(kv.key))} ${text}`;
-  return SUSPECTS.some((pattern) => pattern.test(both)) || has('"kind"', '"apiVersion"') ||
-    has("auth", '"key"');
+  return text.includes('"kind"') && text.includes('"apiVersion"');
 }
 
-const verdicts = new WeakMap();
+const objects = new WeakMap();
 
 // Whether the page must ask the server before it shows any of this value.
 export function needsServer(kv) {
-  if (!verdicts.has(kv)) verdicts.set(kv, needs(kv));
-  return verdicts.get(kv);
+  if (!areValuesShown()) return true;
+  if (!objects.has(kv)) objects.set(kv, isObject(kv));
+  return objects.get(kv);
 }
 
 const describe = async (kvs, reveal) =>
   (await call("maintenance/describe", {
-    key: kvs[0].key,
     values: kvs.map(({ value = "" }) => value),
     reveal,
   }, { seconds: 60 })).description;
 
-// {secret, plain, text} of one revision.
+// {text} of one revision.
 export const describeValue = async (kv, reveal) => (await describe([kv], reveal))[0];
 
 // For revisions that are listed newest first, what changed from each one's successor in the list:
-// {secret, plain, summary, changes: [[path, old, new]]}.
+// {summary, changes: [[path, old, new]]}.
 export async function describeChanges(kvs, reveal) {
   const found = [];
   while (found.length < kvs.length - 1) {

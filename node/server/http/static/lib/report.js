@@ -21,6 +21,8 @@ const PARTS = [
   ["free", "free pages", "reused before the file grows"],
 ];
 const RATE_UNITS = [["second", 1], ["minute", 60], ["hour", 3600]];
+const VISIBLE = 0.05;
+const ROWS = 10;
 // From this width on, the findings are a column beside the map. In pixels.
 const WIDE = 1000;
 const COLUMN = 460;
@@ -31,7 +33,7 @@ export const widthOf = (root) =>
 
 // The headline and the bar for a report that stands alone, without a running member's status.
 export function overview(report) {
-  const { file, keys, revisions, status = [], alarms = [], quota } = report;
+  const { file, keys, revisions, quota, verdict } = report;
   const compacted = report.compact_revision
     ? `was last compacted at revision ${count(report.compact_revision)}`
     : "was never compacted";
@@ -41,17 +43,28 @@ export function overview(report) {
   return [
     h(
       "section",
-      { class: `verdict ${alarms.length ? "bad" : ""}` },
-      h("h1", {}, `${size(file)} in ${plural(keys, "key")} and ${plural(revisions, "revision")}.`),
-      h("p", {}, [...status, frees].join(" ")),
+      { class: `verdict ${verdict.severity === "critical" ? "bad" : ""}` },
+      h("h1", { class: "sentence" }, withCode(verdict.text)),
+      (verdict.culprit || verdict.detail) &&
+        h("p", {}, withCode(`${verdict.culprit} ${verdict.detail}`)),
+      h(
+        "p",
+        {},
+        `${size(file)} in ${plural(keys, "key")} and ${plural(revisions, "revision")}. ${frees}`,
+      ),
     ),
     bar(report, file, quota, quota && size(quota)),
   ];
 }
 
-// The whole bar is the quota, or the file if that is larger. `limit` is shown as the quota's value.
+// The verdict, for a view that has a headline of its own.
+export const verdictView = ({ text, culprit, detail }) =>
+  h("p", { class: "sentence" }, withCode([text, culprit, detail].join(" ")));
+
+// The whole bar is the quota, unless the file is larger, or too small to be seen on that scale.
+// `limit` is shown as the quota's value.
 export function bar(sums, file, quota, limit) {
-  const whole = Math.max(quota || 0, file);
+  const whole = quota > file && file >= VISIBLE * quota ? quota : file;
   const width = (bytes) => `${((bytes / whole) * 100).toFixed(2)}%`;
   const shown = PARTS.filter(([name]) => sums[name]);
   return h(
@@ -75,7 +88,13 @@ export function bar(sums, file, quota, limit) {
       shown.map(([name, text, meaning]) =>
         h("div", { title: meaning }, h("dt", { class: name }, text), h("dd", {}, size(sums[name])))
       ),
-      quota > 0 && h("div", { class: "limit" }, h("dt", {}, "quota"), h("dd", {}, limit)),
+      quota > 0 &&
+        h(
+          "div",
+          { class: "limit" },
+          h("dt", {}, whole < quota ? "quota, off the scale" : "quota"),
+          h("dd", {}, limit),
+        ),
     ),
   );
 }
@@ -84,7 +103,7 @@ export function bar(sums, file, quota, limit) {
 export function details(report, page, actions) {
   const wide = page.width >= WIDE;
   const calm = report.findings.every(({ normal }) => normal) &&
-    h("p", { class: "empty" }, "Nothing unusual found.");
+    h("p", { class: "empty" }, "No client is at fault.");
   const cards = report.findings.map((finding, at) => findingView(finding, at + 1, report, page));
   return [
     h(
@@ -102,6 +121,9 @@ export function details(report, page, actions) {
       ),
       mapView(report, page, wide ? page.width - COLUMN - GUTTER : page.width, wide ? 560 : 420),
     ),
+    report.growth && growthView(report.growth),
+    owners("By resource", "Resource", report.resources),
+    owners("By namespace", "Namespace", report.namespaces),
     largest(report, page),
   ];
 }
@@ -129,7 +151,7 @@ function findingView(finding, number, { tree }, { links, pointed, point }) {
       helps,
     ),
     h("h3", {}, text),
-    finding.since && h("p", { class: "evidence pace" }, pace(finding)),
+    finding.since && finding.writes > 1 && h("p", { class: "evidence pace" }, pace(finding)),
     evidence.length > 0 && h("p", { class: "evidence" }, evidence.join(" ")),
     remedy && h("p", {}, withCode(remedy)),
     node && h("a", { class: "key", href, title: finding.prefix }, finding.prefix),
@@ -154,29 +176,47 @@ const withCode = (text) =>
     at,
   ) => (at % 2 ? h("code", {}, words.replaceAll("`", "")) : words));
 
-function largest({ top_keys: keys }, { links }) {
-  const row = ({ key, size: bytes, revisions }) =>
-    h(
-      "tr",
-      {},
-      h(
-        "th",
-        { scope: "row" },
-        h("a", { class: "key", href: links.keys?.({ prefix: key, is_key: true }) }, key),
-      ),
-      h("td", {}, count(revisions)),
-      h("td", {}, size(bytes)),
-    );
-  const head = h(
-    "tr",
-    {},
-    ["Key", "Revisions", "Size"].map((text) => h("th", { scope: "col" }, text)),
-  );
-  return keys.length > 0 &&
+// A titled table. Each row is its name, followed by its figures.
+function table(title, columns, rows, ...notes) {
+  const head = h("tr", {}, columns.map((text) => h("th", { scope: "col" }, text)));
+  const row = ([name, ...cells]) =>
+    h("tr", {}, h("th", { scope: "row" }, name), cells.map((cell) => h("td", {}, cell)));
+  return (rows.length > 0 || notes.length > 0) &&
     h(
       "section",
       { class: "largest" },
-      h("h2", {}, "The largest histories"),
-      h("table", {}, h("thead", {}, head), h("tbody", {}, keys.map(row))),
+      h("h2", {}, title),
+      notes.map((note) => h("p", {}, withCode(note))),
+      rows.length > 0 && h("table", {}, h("thead", {}, head), h("tbody", {}, rows.map(row))),
     );
+}
+
+function growthView({ text, forecast, prefixes }) {
+  const signed = (number, format) => (number < 0 ? "−" : "+") + format(Math.abs(number));
+  const rows = prefixes.map(({ prefix, live, history, keys }) => [
+    prefix || "all keys",
+    signed(keys, count),
+    signed(live, size),
+    signed(history, size),
+  ]);
+  return table("What grew", ["Prefix", "Keys", "Live data", "History"], rows, text, forecast);
+}
+
+function owners(title, column, all) {
+  const rows = all.slice(0, ROWS).map(({ name, prefix, objects, live, history }) => [
+    h("span", { title: prefix }, name),
+    count(objects),
+    size(live),
+    size(history),
+  ]);
+  return table(title, [column, "Objects", "Live data", "History"], rows);
+}
+
+function largest({ top_keys: keys }, { links }) {
+  const rows = keys.map(({ key, size: bytes, revisions }) => [
+    h("a", { class: "key", href: links.keys?.({ prefix: key, is_key: true }) }, key),
+    count(revisions),
+    size(bytes),
+  ]);
+  return table("The largest histories", ["Key", "Revisions", "Size"], rows);
 }

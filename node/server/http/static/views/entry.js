@@ -1,17 +1,19 @@
 // One key: its value, or its history as diffs between revisions.
 
 import { isRetryable, range, watch } from "../lib/api.js";
-import { equal, fromBase64, keyText, textOf, toBase64, visible } from "../lib/bytes.js";
+import { equal, fromBase64, keyText, textOf, toBase64, toBytes, visible } from "../lib/bytes.js";
 import { diff } from "../lib/diff.js";
 import { h, render } from "../lib/dom.js";
 import { count, hex, size } from "../lib/format.js";
 import {
+  areValuesShown,
   changesView,
   describeChanges,
   describeValue,
   highlightedYaml,
   needsServer,
   overallView,
+  valuesButton,
 } from "../lib/objects.js";
 import { source } from "../lib/source.js";
 import { readTimes, writtenText } from "../lib/times.js";
@@ -60,7 +62,6 @@ export class Entry {
       rev,
       kv: undefined,
       problem: "",
-      reveal: false,
       described: null,
       end: () => {},
     });
@@ -161,10 +162,11 @@ export class Entry {
   }
 
   // Have the server decode the values that this tab shows. The result is dropped if the key or the
-  // user's choice to see secrets has changed meanwhile.
+  // user's choice to see values has changed meanwhile.
   async describe() {
-    const { kv, steps, reveal } = this;
-    const current = () => kv === this.kv && reveal === this.reveal;
+    const { kv, steps } = this;
+    const reveal = areValuesShown();
+    const current = () => kv === this.kv && reveal === areValuesShown();
     const lacking = this.tab === "history"
       ? (steps ?? []).filter((step) => step.before && !step.changes && isComparedByServer(step))
       : [];
@@ -188,16 +190,8 @@ export class Entry {
     this.show();
   }
 
-  // Whether something on this tab is a secret. They are hidden again when another key is selected.
-  get secret() {
-    return this.reveal ||
-      (this.tab === "history"
-        ? this.steps?.some(({ changes }) => changes?.secret)
-        : this.described?.secret);
-  }
-
-  toggleSecrets() {
-    Object.assign(this, { reveal: !this.reveal, described: null });
+  describeAgain() {
+    this.described = null;
     for (const step of this.steps ?? []) step.changes = null;
     this.show();
     this.describe();
@@ -210,11 +204,7 @@ export class Entry {
   }
 
   get editable() {
-    // The editor shows the stored text, so a value must be known not to hold a secret.
-    const shown = this.kv &&
-      (!needsServer(this.kv) || this.reveal ||
-        (this.described?.kv === this.kv && !this.described.secret));
-    const allowed = shown && !this.rev && this.view.permissions?.mayKey("write", this.key);
+    const allowed = this.kv && !this.rev && this.view.permissions?.mayKey("write", this.key);
     const bytes = allowed && fromBase64(this.kv.value);
     const text = allowed && bytes.length <= EDITED ? textOf(bytes) : null;
     return text !== null && !CHANGED.test(text);
@@ -314,12 +304,7 @@ export class Entry {
         choice("History", "history"),
       ),
       h("span", { class: "spring" }),
-      this.secret &&
-        h(
-          "button",
-          { onclick: () => this.toggleSecrets() },
-          this.reveal ? "Hide secrets" : "Show secrets",
-        ),
+      valuesButton(() => this.describeAgain()),
       this.editable && h("button", { onclick: () => this.edit(), title: "Shortcut: e" }, "Edit"),
       this.rev > 0 && this.undoButton("Undo this key to here", this.rev),
       mayDelete && h("button", { onclick: () => this.delete() }, "Delete"),
@@ -331,21 +316,24 @@ export class Entry {
   }
 
   value() {
-    if (needsServer(this.kv) && !(this.described?.kv === this.kv && this.described.plain)) {
-      // While a new revision is being decoded, the previous one stays, so the page does not
-      // flicker.
-      if (!this.described || this.undecoded) return this.decoding();
-      const text = visible(this.described.text.trimEnd(), "\n\t");
-      return h(
-        "pre",
-        { class: "value", tabindex: 0 },
-        text.startsWith("apiVersion:") && text.length < HIGHLIGHTED ? highlightedYaml(text) : text,
-      );
-    }
     const showAll = () => {
       this.all = true;
       this.show();
     };
+    if (needsServer(this.kv)) {
+      // While a new revision is being decoded, the previous one stays, so the page does not
+      // flicker.
+      if (!this.described || this.undecoded) return this.decoding();
+      const text = visible(this.described.text.trimEnd(), "\n\t");
+      if (!text.startsWith("apiVersion:")) {
+        return valueView(toBytes(text), { all: this.all, showAll });
+      }
+      return h(
+        "pre",
+        { class: "value", tabindex: 0 },
+        text.length < HIGHLIGHTED ? highlightedYaml(text) : text,
+      );
+    }
     return valueView(fromBase64(this.kv.value), { all: this.all, showAll });
   }
 
@@ -383,7 +371,7 @@ export class Entry {
       ),
       at > 0 && this.undoButton("Undo to here", kv.mod_revision),
     );
-    if (before && isComparedByServer({ kv, before }) && !changes?.plain) {
+    if (before && isComparedByServer({ kv, before })) {
       return h("li", {}, title, changes ? changesView(changes) : this.decoding());
     }
     if (before) return h("li", {}, title, difference(before, kv));

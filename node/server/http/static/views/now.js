@@ -18,7 +18,7 @@ import { h, render } from "../lib/dom.js";
 import { clock, count, duration, hex, plural, size } from "../lib/format.js";
 import { folderOf } from "../lib/listing.js";
 import { allLeases, claimsOf, namesOf, readLeases } from "../lib/leases.js";
-import { needsServer } from "../lib/objects.js";
+import { needsServer, valuesButton } from "../lib/objects.js";
 import { permissions } from "../lib/permissions.js";
 import { kindOf } from "../lib/values.js";
 import { address } from "./data.js";
@@ -160,6 +160,10 @@ export class NowView {
           "aria-pressed": String(this.paused),
           onclick: () => this.pause(),
         }, this.paused ? "Resume" : "Pause"),
+        valuesButton(() => {
+          this.draw();
+          this.drawSide();
+        }),
       ),
       this.problem && h("p", { class: "said bad" }, `Not receiving events: ${this.problem}.`),
       !this.events.length && !this.problem &&
@@ -265,10 +269,10 @@ export class NowView {
   }
 }
 
-// Events are too frequent to ask the server about each, so a possible secret is not previewed.
+// Events are too frequent to ask the server about each, so a hidden value is not previewed.
 function preview(kv) {
   const bytes = fromBase64(kv.value);
-  if (needsServer(kv)) return `${kindOf(bytes) ?? "may hold a secret"}, ${size(bytes.length)}`;
+  if (needsServer(kv)) return [kindOf(bytes), size(bytes.length)].filter(Boolean).join(", ");
   const text = textOf(bytes.subarray(0, 200)) ?? textOf(bytes.subarray(0, 197));
   return text === null
     ? plural(bytes.length, "byte")

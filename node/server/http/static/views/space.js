@@ -12,7 +12,7 @@ import { hasHistory, readHistory } from "../lib/history.js";
 import { find } from "../lib/map.js";
 import { PrefixQuotas } from "../lib/quotas.js";
 import { compact, defragment, disarm, recover } from "../lib/recovery.js";
-import { bar, details, overview, widthOf } from "../lib/report.js";
+import { bar, details, overview, verdictView, widthOf } from "../lib/report.js";
 import { source } from "../lib/source.js";
 import { addTimes, readTimes } from "../lib/times.js";
 import { address } from "./data.js";
@@ -59,7 +59,7 @@ export class SpaceView {
   }
 
   get keys() {
-    return { r: () => this.load(true) };
+    return { r: () => this.load(source.kind === "etcd") };
   }
 
   go(path) {
@@ -85,20 +85,29 @@ export class SpaceView {
     const outdated = Math.abs(used - analyzed) > Math.max(MB, OUTDATED * analyzed);
     const compacting = used < this.used;
     this.used = used;
-    if (outdated && !compacting && !this.loading) this.load();
+    if (!this.isCurrent() && !this.loading && this.asked !== stateOf()) {
+      this.asked = stateOf();
+      this.load(true);
+    } else if (outdated && !compacting && !this.loading) this.load();
   }
 
-  // Analyze this member's database, which takes seconds if it is large. A member knows when its
-  // last report is outdated, but etcd's snapshot is reused until the page asks for a new one
-  // (`again`).
-  async load(again = false) {
+  // Whether the report's verdict was given under the present alarm and quota.
+  isCurrent() {
+    const { alarms, quota } = this.report;
+    return stateOf() === `${alarms.includes("NOSPACE")} ${quota ?? 0}`;
+  }
+
+  // Analyze this member's database, which takes seconds if it is large. A member knows when a
+  // compaction has outdated its last report, but etcd's snapshot is reused until the page asks for a new one
+  // (`anew`).
+  async load(anew = false) {
     const { prefix } = this;
     this.done = 0;
     this.readSamples();
     this.loading++;
     this.show();
     try {
-      for (let fresh = again && source.kind === "etcd";; fresh = false) {
+      for (let fresh = anew;; fresh = false) {
         const body = {
           progress: true,
           fresh,
@@ -172,7 +181,7 @@ export class SpaceView {
   status(own) {
     const used = Number(own.dbSizeInUse);
     const quota = Number(own.dbSizeQuota);
-    const full = cluster.alarms.some(({ type }) => type === "NOSPACE");
+    const full = isFull();
     const head = full
       ? "The database is full."
       : `${size(used)}${quota ? ` of ${size(quota)}` : ""} is in use.`;
@@ -186,6 +195,7 @@ export class SpaceView {
         "section",
         { class: `verdict ${full ? "bad" : ""}` },
         h("h1", {}, head),
+        this.report && this.isCurrent() && verdictView(this.report.verdict),
         h(
           "p",
           {},
@@ -269,6 +279,9 @@ export class SpaceView {
   }
 }
 
+const isFull = () => cluster.alarms.some(({ type }) => type === "NOSPACE");
+const stateOf = () => `${isFull()} ${Number(ownStatus().dbSizeQuota ?? 0)}`;
+
 const ownStatus = () => cluster.members.find(({ ID }) => ID === cluster.own)?.status;
 
 // The size of each bar segment: current totals from the status, split up by the older report. If
@@ -297,7 +310,7 @@ function button(text, ask, view) {
   const onclick = async () => {
     const done = await ask();
     await refresh();
-    if (done) view.load(true);
+    if (done) view.load(source.kind === "etcd");
   };
   return h("button", { onclick }, text);
 }
