@@ -71,11 +71,12 @@ def judge(group: Group, database: Database) -> Finding:
 
 def _with_siblings_joined(groups: list[Group], database: Database) -> Iterator[Judged]:
     families: defaultdict[Hashable, list[Judged]] = defaultdict(list)
-    for group in groups:
-        finding = judge(group, database)
+    judged = [(group, judge(group, database)) for group in groups]
+    incidents = {group.root for group, finding in judged if _is_root_cause(finding)}
+    for group, finding in judged:
         # What is part of a larger incident stays with it.
-        is_effect = database.history_of(group) > group.total.old_size
-        kin = finding.cause, finding.kin or group, group.root if is_effect else None
+        is_part = group.root in incidents and database.history_of(group) > group.total.old_size
+        kin = finding.cause, finding.kin or group, group.root if is_part else None
         families[kin].append((group, finding))
     for family in families.values():
         if len(family) == 1:
@@ -104,11 +105,13 @@ def _incident(judged: list[Judged], database: Database) -> Iterator[Finding]:
 
 
 def _explains(cause: Finding, other: Finding) -> bool:
-    if cause.normal:
-        return False
     if cause.cause is Cause.PILE:  # Each finished Job has its Pod.
-        return other.cause is Cause.PILE
-    return other.compaction_helps and (other.normal or cause.cause in _ROOT_CAUSES)
+        return other.cause is Cause.PILE and not cause.normal
+    return _is_root_cause(cause) and other.compaction_helps and other.cause is not Cause.HEARTBEAT
+
+
+def _is_root_cause(finding: Finding) -> bool:
+    return not finding.normal and finding.cause in _ROOT_CAUSES
 
 
 def _with_effects(cause: Finding, effects: list[Judged], database: Database) -> Finding:

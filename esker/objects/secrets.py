@@ -12,8 +12,9 @@ What is hidden is replaced by its size.
 
 from __future__ import annotations
 
+import hashlib
+import os
 import re
-import zlib
 from typing import Any
 
 from esker.objects.values import Item, Path
@@ -38,6 +39,8 @@ _IS_WORDS = re.compile(
     r"[#$@]?[A-Za-z_./ -]*+(\d{1,3}+(?!\d)[A-Za-z_./ -]*+){0,2}", re.ASCII
 ).fullmatch
 _LOOKS_RANDOM = re.compile(r"(?:[A-Z]++[a-z]{1,2}+(?![a-z])){3}|[A-Z\d]{16}|[a-z\d]{30}").search
+_HASH_KEY = os.urandom(16)
+"""Without a key, a guess at a short secret could be checked against its hash."""
 _NAME_LENGTH_MAX = 128
 _PATH_PARTS = 5
 """The patterns below look at no more than the last parts of a path."""
@@ -111,11 +114,14 @@ def is_harmless(leaf: Any, path: Path, *, is_object: bool) -> bool:
 
 
 def hide_name(name: str) -> str:
-    """Replace a field name that may be a secret with a checksum, which still tells names apart.
+    """Replace a field name that may be a secret with a hash, which still tells names apart.
 
     >>> hide_name("lastHeartbeatTime"), hide_name("AKIAIOSFODNN7EXAMPLE")[:6]
     ('lastHeartbeatTime', '<name ')
     """
     if len(name) <= _NAME_LENGTH_MAX and _IS_WORDS(name) and not _LOOKS_RANDOM(name):
         return name
-    return name if _IS_HARMLESS(name) else f"<name {zlib.crc32(name.encode(errors='replace')):08x}>"
+    if _IS_HARMLESS(name):
+        return name
+    digest = hashlib.blake2s(name.encode(errors="replace"), digest_size=6, key=_HASH_KEY)
+    return f"<name {digest.hexdigest()}>"

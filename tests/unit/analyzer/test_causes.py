@@ -466,6 +466,20 @@ def test_siblings_get_one_finding() -> None:
     ]
 
 
+def test_a_lease_is_no_effect_of_its_node() -> None:
+    story = Story()
+    for write in range(150):
+        for node in ("a", "b", "c"):
+            value = k8s("Node", f"/{node}", "monitor", spec="x" * 2000, status={"seen": write})
+            story.put(f"/registry/minions/{node}", value)
+            metadata = {"ownerReferences": [{"kind": "Node", "name": node}]}
+            lease = k8s("Lease", f"n/{node}", "kubelet", metadata=metadata, spec=write)
+            story.put(f"/registry/leases/n/{node}", lease)
+    assert [each.text for each in causes(story)] == [
+        "3 Nodes: written 450 times; only status.seen changed."
+    ]
+
+
 def test_a_part_is_not_presented_as_the_whole() -> None:
     story = Story()
     deleted_objects(story)
