@@ -203,8 +203,8 @@ def test_the_space_follows_other_clients(new_cluster: NewCluster, page: Page) ->
     page.click("Defragment")
     page.click("Defragment", "dialog button")
     page.click("Close")
-    page.shows("Nothing unusual", ".causes")
-    assert filled(page) < 5
+    page.shows("No client is at fault", ".causes")
+    page.shows("off the scale", ".space-bar")
 
 
 def test_an_alarm_is_disarmed_and_the_history_stays(new_cluster: NewCluster, page: Page) -> None:
