@@ -98,8 +98,8 @@ export class SpaceView {
   }
 
   // Analyze this member's database, which takes seconds if it is large. A member knows when a
-  // compaction has outdated its last report, but etcd's snapshot is reused until the page asks for a new one
-  // (`anew`).
+  // compaction has outdated its last report, but etcd's snapshot is reused until the page asks for
+  // a new one (`anew`).
   async load(anew = false) {
     const { prefix } = this;
     this.done = 0;
