@@ -193,6 +193,8 @@ class ApiServer:
         """Yield the events after `revision`, indefinitely.
 
         Like Kubernetes' own clients, this resumes after the last event if the stream is closed.
+        An API server without a cache closes it if its own watch reconnects during an election,
+        because a member without a leader rejects that, as etcd does.
         """
         while True:
             query = {"watch": "true", "resourceVersion": str(revision)}
@@ -203,7 +205,10 @@ class ApiServer:
                 assert response.status == 200, await response.text()
                 async for line in response.content:
                     message = json.loads(line)
-                    assert message["type"] != "ERROR", message
+                    if message["type"] == "ERROR":
+                        assert "etcdserver: no leader" in message["object"]["message"], message
+                        await asyncio.sleep(0.05)
+                        break
                     metadata = message["object"]["metadata"]
                     revision = int(metadata["resourceVersion"])
                     yield Event(message["type"], metadata["name"], revision)
