@@ -229,16 +229,25 @@ def settle(load: Load, history: History) -> None:
     wait_until(
         "the watchers have caught up", lambda: load.watched_revision() >= revision, QUIET_SECONDS
     )
-    history.final_states += [final_state(name, client) for name, client in clients.items()]
+    # A write that timed out can still arrive, for example when TCP retransmits it after a
+    # partition. So the members are read at the last revision that any watcher has seen.
+    load.stop()
+    last = max(watcher.log.due for watcher in load.watchers) - 1
+    wait_until(
+        f"all members have revision {last}",
+        lambda: all(client.revision() >= last for client in clients.values()),
+        QUIET_SECONDS,
+    )
+    history.final_states += [final_state(name, client, last) for name, client in clients.items()]
     for client in clients.values():
         client.close()
 
 
-def final_state(name: str, client: Client) -> FinalState:
+def final_state(name: str, client: Client, revision: int) -> FinalState:
     rows = tuple(
         (kv.key, Row(kv.value, kv.version, kv.create_revision, kv.mod_revision))
-        for kv in client.everything(serializable=True)
+        for kv in client.everything(serializable=True, revision=revision)
     )
     alarms = tuple(each["alarm"] for each in client.alarms())
-    revision = client.range(b"\0", serializable=True).revision
-    return FinalState(name, revision, rows, client.hash_kv(), alarms)
+    checksum, compacted, _ = client.hash_kv(revision)
+    return FinalState(name, revision, rows, (checksum, compacted, revision), alarms)
