@@ -3,21 +3,28 @@
 A watch proves that by replaying the backup's last revision. Once that is compacted, a cluster that
 moved on looks just like one that lost its disk and has since passed the old revision, because both
 have the same ID. Their keys differ, though: every key that claims to have been created before the
-end of the backup must be in the backup. Keys that are missing may simply have been deleted, but a
-cluster that was started from an old copy looks the same, so a large loss is doubted too.
+end of the backup must be in the backup.
+
+Keys that are missing may have been deleted, but a cluster that was started from an old copy looks
+the same. Such a cluster has restarted, and lacks all of the backup's last writes. That, or a large
+loss, begins a new epoch. Neither is proof, so retention keeps the state before every gap.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
 
 from esker.backup.catalog import Catalog, Point, latest_restorable
 from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import epoch_of
 from esker.backup.rebuild import KUBERNETES_BUMP, open_history
-from esker.client import BlockingClient, Compacted, KeyValue
+from esker.client import BlockingClient, Compacted, Error, KeyValue
 from esker.client.codec import decode
+from esker.client.probes import start_time
 from esker.mvcc.revision import is_tombstone
 from esker.objects.quoting import quoted
 
@@ -26,16 +33,35 @@ LOST_SHARE, LOST_KEYS = 0.1, 100
 do not count.
 """
 LOST_SHARE_ALONE = 0.75
+START_TIME_ERROR_SECONDS = 1.0
+"""A process derives its start time from the boot time, which is rounded down."""
 
-_Known = dict[bytes, tuple[int, int, int]]
-"""Each key's create revision, mod revision and lease."""
+
+class _Version(NamedTuple):
+    """A key as the backup has it."""
+
+    created: int
+    modified: int
+    number: int
+    lease: int
+
+    def leads_to(self, pair: KeyValue, revision: int) -> bool:
+        """Return whether a key that was like this at `revision` can have become `pair`."""
+        if pair.create_revision != self.created:
+            return False
+        if pair.mod_revision > revision:
+            return pair.version > self.number
+        return (pair.mod_revision, pair.version) == (self.modified, self.number)
 
 
-def find_discontinuity(catalog: Catalog, member: BlockingClient) -> str:
+_Known = dict[bytes, _Version]
+
+
+def find_discontinuity(catalog: Catalog, member: BlockingClient, endpoints: Iterable[str]) -> str:
     """Return why the cluster may not follow from the catalog's generations, or an empty string.
 
-    It reads a whole snapshot, and the cluster's keys without their values. Raises DestinationError
-    and the client's errors.
+    It reads a whole snapshot, and the cluster's keys without their values. `endpoints` are all
+    members. Raises DestinationError and the client's errors.
     """
     point = latest_restorable(catalog.generations)
     if point is None:
@@ -46,10 +72,20 @@ def find_discontinuity(catalog: Catalog, member: BlockingClient) -> str:
         raise
     except (BackupError, OSError) as error:
         return f"it cannot be compared with the backup ({error})"
+    has_restarted = partial(_has_restarted, member, endpoints, catalog.generations[-1].extent.end)
     try:
-        return _compare(known, point, member, point.revision)
+        return _compare(known, point, member, point.revision, has_restarted)
     except Compacted:
-        return _compare(known, point, member, 0)
+        return _compare(known, point, member, 0, has_restarted)
+
+
+def _has_restarted(client: BlockingClient, endpoints: Iterable[str], since: float) -> bool:
+    """Return True unless a member is known to have been running since that Unix time."""
+    for endpoint in endpoints:
+        with suppress(Error):
+            if start_time(client.settings, endpoint) + START_TIME_ERROR_SECONDS < since:
+                return False
+    return True
 
 
 def _read_backup(catalog: Catalog, point: Point) -> _Known:
@@ -60,31 +96,65 @@ def _read_backup(catalog: Catalog, point: Point) -> _Known:
                 known.pop(key, None)
             else:
                 pair = decode(KeyValue, message)
-                known[key] = pair.create_revision, pair.mod_revision, pair.lease
+                known[key] = _Version(
+                    pair.create_revision, pair.mod_revision, pair.version, pair.lease
+                )
     return known
 
 
-def _compare(known: _Known, point: Point, member: BlockingClient, revision: int) -> str:
+def _compare(
+    known: _Known,
+    point: Point,
+    member: BlockingClient,
+    revision: int,
+    has_restarted: Callable[[], bool],
+) -> str:
+    """Compare the backup at `point` with the cluster at `revision`, or now if that is 0."""
     pairs = member.range("", prefix=True, keys_only=True, revision=revision)
-    survivors = count = 0
+    missing = dict(known)
+    count = 0
+    confirmed = 0  # The cluster has shared the backup's history up to this revision.
     for pair in pairs:
-        if not pair.lease:
+        # etcd 3.7 omits the lease from a list of keys (etcd issue 22209).
+        if not pair.lease and not (pair.key in known and known[pair.key].lease):
             count += 1
         if pair.create_revision > point.revision:
             continue
-        created, modified, _ = known.get(pair.key, (0, 0, 0))
-        is_version_known = pair.mod_revision == modified or pair.mod_revision > point.revision
-        if pair.create_revision != created or not is_version_known:
+        version = missing.pop(pair.key, None)
+        if version is None or not version.leads_to(pair, point.revision):
             return f"its key {quoted(pair.key)} contradicts revision {point.revision} of the backup"
-        survivors += 1
-    before = sum(1 for _, _, lease in known.values() if not lease)
+        if pair.mod_revision == version.modified:
+            confirmed = max(confirmed, version.modified)
+    if revision and missing:
+        return f"at revision {revision}, it lacks the backup's key {quoted(min(missing))}"
     if pairs.revision >= point.revision + KUBERNETES_BUMP:
         return "its revision has been bumped"
-    if before and not survivors:
+    before = sum(1 for version in known.values() if not version.lease)
+    if before and len(missing) == len(known):
         return "it has none of the keys in the backup"
     if before - count > min(max(LOST_SHARE * before, LOST_KEYS), LOST_SHARE_ALONE * before):
         return f"it has {count} keys without a lease, and the backup has {before}"
+    lost = [key for key, each in missing.items() if each.modified > confirmed and not each.lease]
+    if lost and has_restarted():
+        return (
+            f"it may have restarted, and lacks the last keys written, such as {quoted(min(lost))}"
+        )
     return ""
+
+
+def describe_gap_after(url: str, point: Point, *, may_delete: bool) -> str:
+    """Tell the operator why `point`, the last state of an earlier generation, is being kept."""
+    generation = f"--generation={point.generation.name}"
+    compare = ["eskerctl", "undo", "--all", "--dry-run", f"--to={point.revision}"]
+    text = (
+        f"the backup missed the changes after {point}, and keeps that state in case the cluster"
+        f" lost data then. `{shlex.join([*compare, '--backup', url, generation])}`, with the"
+        " cluster's --endpoints, lists the keys that have changed since"
+    )
+    if may_delete:
+        delete = shlex.join(["eskerctl", "backup", "delete", url, generation])
+        text += f". If none was lost, and you need no point before the gap, run `{delete}`"
+    return text
 
 
 def describe_epochs(url: str) -> str:

@@ -202,8 +202,8 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
     """In the epoch of the generation `current`, delete the files that no restore to a time after
     `cutoff` (Unix seconds) needs.
 
-    Only a snapshot from before the cutoff makes files expire. A backup that restarts after a long
-    outage therefore keeps its old generation for a whole retention period. A file must be older by
+    Only a snapshot from before the cutoff makes files expire. Every generation keeps its last
+    state, because the cluster may have lost data in the gap after it. A file must be older by
     revision as well as by time, so a wrong clock cannot cost the latest point.
     """
     names = [name for name in list_generations(destination) if epoch_of(name) == epoch_of(current)]
@@ -223,13 +223,13 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
         )
     }
     for generation in generations:
-        files = generation.snapshots + generation.changes
-        is_superseded = any(all(_precedes(file, base) for file in files) for base in bases.values())
-        if is_superseded and generation.name != current:
-            delete_files(destination, files)
-        elif base := bases.get(generation.name):
+        changes = generation.changes
+        is_superseded = any(all(_precedes(f, base) for f in changes) for base in bases.values())
+        if base := bases.get(generation.name):
             delete_files(destination, (file for file in generation.snapshots if file < base))
-            delete_files(destination, (f for f in generation.changes if _precedes(f, base)))
+            delete_files(destination, (file for file in changes if _precedes(file, base)))
+        elif is_superseded and not generation.snapshots and generation.name != current:
+            delete_files(destination, changes)
     destination.delete_abandoned(now - ABANDONED_SECONDS)
 
 

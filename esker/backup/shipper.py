@@ -248,7 +248,8 @@ class Shipper:
             if self._probe(member).revision < own[-1].extent.last:
                 reason = "its revision is lower"
             else:
-                reason = find_discontinuity(Catalog(self._destination, own, everything), member)
+                catalog = Catalog(self._destination, own, everything)
+                reason = find_discontinuity(catalog, member, self._client.endpoints)
             if reason:
                 log.warning("the cluster does not continue %s: %s", own[-1].name, reason)
             elif chain:

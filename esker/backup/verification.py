@@ -23,7 +23,7 @@ from esker.backup.catalog import (
     latest_point,
     latest_restorable,
 )
-from esker.backup.continuity import advise_deletion, describe_epochs
+from esker.backup.continuity import advise_deletion, describe_epochs, describe_gap_after
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile
 from esker.backup.files import Auth, File, fetch_changes, fetch_snapshot, unpack_changes
@@ -84,14 +84,25 @@ def verify(
             failed = Verdict("cluster", FAILED, error.message + hint)
             present = _Present(failed if cluster_required else _by_age(catalog, error))
     verdicts = list(_check(catalog, present, reporter))
+    # Unless the newest generation is a good backup of the running cluster, keep the others.
+    may_delete = present.auth is not None and all(each.result != FAILED for each in verdicts)
+    yield from _check_history(catalog, may_delete=may_delete)
+    yield from verdicts
+
+
+def _check_history(catalog: Catalog, *, may_delete: bool) -> Iterator[Verdict]:
+    """Report what retention leaves to a person: other epochs, and the states before gaps."""
+    url, names = catalog.destination.url, [each.name for each in catalog.generations]
     if len(catalog.epochs) > 1:
-        url, names = catalog.destination.url, [each.name for each in catalog.generations]
         detail = describe_epochs(url)
-        # Unless the newest epoch is a good backup of the running cluster, keep the others.
-        if present.auth and all(each.result != FAILED for each in verdicts):
+        if may_delete:
             detail += f". {advise_deletion(url, names, names[-1])}"
         yield Verdict("history", FAILED, detail)
-    yield from verdicts
+    *earlier, newest = catalog.epochs[-1]
+    for generation in earlier:
+        point = latest_restorable([generation])
+        if point and point.revision < newest.extent.first:
+            yield Verdict("history", WARNING, describe_gap_after(url, point, may_delete=may_delete))
 
 
 def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[Verdict]:

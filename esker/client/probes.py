@@ -18,6 +18,7 @@ from esker.node.net.tls_trust import presented_expiry
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
 
 _QUOTA_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
+_START_METRIC = re.compile(rb"^process_start_time_seconds (\S+)", re.MULTILINE)
 
 
 def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
@@ -40,6 +41,14 @@ def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
             return response.read()
     except (OSError, http.client.HTTPException) as error:
         raise Unreachable({endpoint: describe_failure(error)}) from error
+
+
+def start_time(settings: Settings, endpoint: str) -> float:
+    """Return when a member's process started, in Unix seconds by its clock. Raises Error."""
+    found = _START_METRIC.search(read_page(settings, endpoint, "/metrics"))
+    if found is None:
+        raise Error(f"{endpoint} does not report its start time")
+    return float(found[1])
 
 
 def certificate_expiry(settings: Settings, endpoint: str) -> float | None:

@@ -287,7 +287,7 @@ def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
     assert run("backup", "restore", backup.destination, str(tmp_path / "restored.db")).code == 1
 
 
-@pytest.mark.parametrize("lost", ["new keys", "one overwrite"])
+@pytest.mark.parametrize("lost", ["new keys", "one new key", "one overwrite"])
 def test_a_cluster_that_starts_from_an_old_copy_and_compacts(
     new_servers: NewServers, tmp_path: Path, lost: str
 ) -> None:
@@ -305,7 +305,8 @@ def test_a_cluster_that_starts_from_an_old_copy_and_compacts(
     shutil.copytree(member.data_dir, old)
     cluster.start()
     with new_backup(tmp_path, cluster) as backup:
-        backup.wait_for(put(1200, 1400) if lost == "new keys" else member.client.put(b"01199", b""))
+        key = b"01199" if lost == "one overwrite" else b"new"
+        backup.wait_for(put(1200, 1400) if lost == "new keys" else member.client.put(key, b""))
         backup.kill()
         member.stop()
         shutil.rmtree(member.data_dir)
@@ -315,6 +316,34 @@ def test_a_cluster_that_starts_from_an_old_copy_and_compacts(
         member.client.compact(member.client.revision())
         backup.start()
         wait_until("the alarm", lambda: "ERROR the cluster has gone backwards" in backup.log())
+
+
+@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@pytest.mark.parametrize("restart", [False, True])
+def test_the_state_before_a_gap_outlives_the_retention(
+    new_servers: NewServers, tmp_path: Path, server: Programs, restart: bool
+) -> None:
+    """A key goes missing in the gap. It is no alarm if the cluster has been running all the time,
+    or if it has a later write.
+    """
+    cluster = new_servers(server, 1).start()
+    member, at = cluster[0], all_of(cluster)
+    for key in (b"missing", b"lasting") if restart else (b"lasting", b"missing"):
+        member.client.put(key, b"precious")
+    with new_backup(tmp_path, cluster, "--snapshot-interval=1s", "--retention=1s") as backup:
+        wait_until("some snapshots", lambda: backup.log().count("saved") > 2)
+        backup.kill()
+        if restart:
+            cluster.end()
+        cluster.start()[0].client.delete(b"missing")
+        member.client.compact(member.client.put(b"other", b""))
+        snapshots = backup.log().count("saved")
+        backup.start()
+        wait_until("the retention", lambda: backup.log().count("saved") > snapshots + 3)
+    compare, delete = commands_in(ok("backup", "verify", backup.destination, at=at))
+    assert "restore    missing" in ok(*compare, at=at)
+    ok(*delete, at="", stdin="y\n")
+    assert "warning" not in ok("backup", "verify", backup.destination, at=at)
 
 
 @pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD])

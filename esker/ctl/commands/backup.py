@@ -309,7 +309,8 @@ def replay(
 def delete(args: Sequence[str], names: Sequence[str], yes: bool) -> None:
     """Delete generations for good: backup delete <destination> --generation <name>.
 
-    Retention never deletes what the cluster had before it went backwards or was replaced.
+    Retention never deletes what the cluster had before it went backwards or was replaced, nor the
+    last state before a gap.
     """
     url = single_arg(args, "backup delete expects a destination")
     catalog = Catalog.read(url)

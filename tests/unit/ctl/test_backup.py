@@ -341,12 +341,19 @@ def test_retention_keeps_what_the_cutoff_needs(backup: Backup, capsys) -> None:
     assert foreign.exists()
 
 
-def test_an_old_generation_outlives_an_outage_by_the_retention(backup: Backup) -> None:
+def test_an_old_generation_keeps_its_last_state(backup: Backup) -> None:
     backup.fill()
     (later := Backup(backup.path, start=1000)).add_snapshot(100)
-    assert spans_after_retention(later, 1098) == [(40, 60), (100, 100)]
-    assert spans_after_retention(later, 1100) == [(100, 100)]
-    assert not (backup.path / backup.generation).exists()
+    assert spans_after_retention(later, 10_000) == [(40, 60), (100, 100)]
+    assert backup.restored(60) == backup.state(60)
+
+
+def test_a_generation_without_a_snapshot_expires(backup: Backup) -> None:
+    backup.add_changes(1, 10)
+    (later := Backup(backup.path, start=1000)).add_snapshot(100)
+    for cutoff, is_kept in ((1098, True), (1100, False)):
+        assert spans_after_retention(later, cutoff) == [(100, 100)]
+        assert (backup.path / backup.generation).exists() == is_kept
 
 
 def test_only_a_person_deletes_another_epoch(backup: Backup, capsys) -> None:
