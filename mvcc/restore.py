@@ -74,6 +74,7 @@ class IndexRestore:
                         continue
                 entry = self._add_generation_boundary(row_key, row)
                 if not entry.created:
+                    self.index.tombstones.key_deleted(entry.key)
                     row_keys.append(row_key[:ROW_KEY_BYTES])
                     changed.append(entry)
         except struct.error as error:

@@ -19,7 +19,8 @@ from itertools import islice
 from sortedcontainers import SortedList
 
 from esker.mvcc.key_index import KeyIndex
-from esker.mvcc.revision import ROW_KEY_BYTES
+from esker.mvcc.revision import ROW_KEY_BYTES, is_tombstone
+from esker.mvcc.tombstones import Tombstones, tombstone_bytes
 
 _INT64 = struct.Struct(">q")
 _WIDTH = _INT64.size
@@ -134,13 +135,14 @@ class TreeIndex:
     - `modified`: main of the latest change. A read at or above it sees the current state.
     """
 
-    __slots__ = ("entries", "gone", "journal", "live", "modified")
+    __slots__ = ("entries", "gone", "journal", "live", "modified", "tombstones")
 
     def __init__(self) -> None:
         self.entries: dict[bytes, KeyIndex] = {}
         self.live: SortedList = SortedList()
         self.gone: SortedList = SortedList()
         self.journal = Journal()
+        self.tombstones = Tombstones()
         self.modified = 0
 
     def put(self, key: bytes, main: int, sub: int) -> KeyIndex:
@@ -150,12 +152,14 @@ class TreeIndex:
         if entry is None:
             entry = self.entries[key] = KeyIndex(key, main, sub, main, 1)
             self.live.add(key)
+            self.tombstones.key_created(key)
             return entry
         if entry.created:
             self.journal.note(main, entry)
         else:
             self.gone.remove(key)
             self.live.add(key)
+            self.tombstones.key_created(key)
         entry.put(main, sub)
         return entry
 
@@ -166,6 +170,7 @@ class TreeIndex:
         self.journal.note(main, entry)
         self.live.remove(entry.key)
         self.gone.add(entry.key)
+        self.tombstones.key_deleted(entry.key)
 
     def get(self, key: bytes) -> KeyIndex | None:
         """Return a live key's entry, or None."""
@@ -226,7 +231,10 @@ class TreeIndex:
             if self.entries.get(entry.key) is not entry:
                 continue
             bound = min(main + 1, revision)
-            dead += entry.compact(bound)
+            for row in entry.compact(bound):
+                dead.append(row)
+                if is_tombstone(row):
+                    self.tombstones.compacted(entry.key)
             if entry.vanishes(bound):
                 del self.entries[entry.key]
                 self.gone.remove(entry.key)
@@ -255,6 +263,9 @@ class TreeIndex:
             assert entry.key == key, (entry.key, key)
             assert entry.main <= self.modified, (key, entry.main, self.modified)
             entry.check_invariants()
+        stored = sum(e.count_tombstones() * tombstone_bytes(k) for k, e in self.entries.items())
+        sums = self.tombstones
+        assert 0 <= sums.net <= sums.stored == stored <= sums.added, (sums.net, sums.stored, stored)
 
 
 def _count_in(keys: SortedList, span: Span) -> int:

@@ -186,8 +186,7 @@ class Admission:
 
     def room(self) -> int:
         """The unused part of the quota, in bytes. It is negative if the quota is exceeded."""
-        backend = self._replica.backend
-        return self._quota.bytes - backend.size().in_use - backend.pending_bytes()
+        return self._quota.room(self._replica)
 
     def headroom(self) -> int:
         """Like `room`, but never so little that deletes would have to take turns."""

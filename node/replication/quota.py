@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 
 from esker.node.apply.cluster_quota import ClusterQuota
+from esker.node.replication.replica import Replica
 
 log = logging.getLogger("esker.quota")
 
@@ -37,6 +38,15 @@ class Quota:
     @property
     def bytes(self) -> int:
         return self._cluster.bytes or self._flag_bytes
+
+    def room(self, replica: Replica) -> int:
+        """Return the bytes that are left; negative if the quota is exceeded.
+
+        A delete takes no room: its tombstones count only once new keys have replaced the deleted
+        ones (`mvcc/tombstones.py`).
+        """
+        used = replica.backend.size().in_use + replica.backend.pending_bytes()
+        return self.bytes - used + replica.store.index.tombstones.net
 
     def _changed(self) -> None:
         log.info("quota changed", extra={"quota": self.bytes})

@@ -6,8 +6,8 @@
     under 10 s             never: clients need it to resume a watch
 
 The middle row keeps a mistake undoable. It counts puts, and not the history itself, because a mass
-delete turns much of the database into history while taking hardly any room. Writers that would fill
-the database before the policy can act are slowed down (`node/replication/admission.py`).
+delete turns much of the database into history while taking no room. Writers that would fill the
+database before the policy can act are slowed down (`node/replication/admission.py`).
 
 The size of the history is an estimate (`meter.py`). If it is off, the free space is still real, and
 the next check corrects it.
@@ -37,6 +37,8 @@ the database would be full in about a minute.
 """
 RELIEF_SHARE = 0.1
 """The fraction of the quota that one compaction frees when room is needed."""
+RELIEF_SHARE_MIN, RELIEF_SHARE_MAX = 0.01, 0.2
+"""It settles for the first rather than free more than the second, which may be a mass delete."""
 SAMPLES_PER_QUOTA = 1_000
 """Older samples are thinned out to about this many for each quota's worth of changes."""
 
@@ -102,7 +104,7 @@ class BySpace(Feature):
             return None
         targets = [self._past_window(now_ms, usage), self._crowded_out(usage)]
         if writers_wait or usage.alarm:
-            targets.append(self._freeing(RELIEF_SHARE * usage.quota))
+            targets.append(self._relief(usage.quota))
         target = max(each.revision for each in targets)
         return target if target > usage.compacted else None
 
@@ -126,14 +128,23 @@ class BySpace(Feature):
             target = following
         return target if self._freed_by(target) > STEP_SHARE * usage.free else self._old[0]
 
-    def _freeing(self, size: float) -> _Sample:
-        """Return the first sample that frees `size` bytes, or else the last before the floor."""
-        return next((s for s in self._old if self._freed_by(s) >= size), self._old[-1])
+    def _relief(self, quota: int) -> _Sample:
+        """Return how far to compact for writers that are waiting or have been rejected."""
+        for sample, following in pairwise(self._old):
+            is_last_resort = self._freed_by(following) > RELIEF_SHARE_MAX * quota
+            wanted = RELIEF_SHARE_MIN if is_last_resort else RELIEF_SHARE
+            if self._freed_by(sample) >= wanted * quota:
+                return sample
+        return self._old[-1]
 
     def _freed_by(self, target: _Sample) -> int:
         return target.superseded - self._old[0].superseded
 
     def _sample(self, now_ms: float, revision: int, usage: Usage) -> None:
+        sampled = (self._recent or self._old)[-1].revision
+        for earlier, superseded in usage.inherited:
+            if earlier > sampled:
+                self._recent.append(_Sample(now_ms, earlier, usage.written, superseded))
         self._recent.append(_Sample(now_ms, revision, usage.written, usage.superseded))
         old, step = self._old, usage.quota // SAMPLES_PER_QUOTA
         while self._recent and now_ms - self._recent[0].taken_ms >= self._floor_ms:

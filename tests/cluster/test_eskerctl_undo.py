@@ -60,9 +60,12 @@ def contents(member: Member) -> dict[bytes, bytes]:
     return {pair.key: pair.value for pair in member.client.everything()}
 
 
-def fill_and_delete(member: Member, count: int, value: bytes = b"v", batch: int = 100) -> int:
+def fill_and_delete(
+    member: Member, count: int, value: bytes = b"v", batch: int = 100, *, digits: int = 6
+) -> int:
     """Return the revision at which /app/ had `count` keys."""
-    puts = [{"key": b64(b"/app/%06d" % number), "value": b64(value)} for number in range(count)]
+    keys = (b"/app/%0*d" % (digits, number) for number in range(count))
+    puts = [{"key": b64(key), "value": b64(value)} for key in keys]
     for first in range(0, count, batch):
         member.client.txn(success=[{"request_put": put} for put in puts[first : first + batch]])
     revision = member.client.revision()
@@ -316,6 +319,25 @@ def test_a_mass_delete_outlasts_the_default_compaction(new_cluster: NewCluster, 
     reach = r"History goes back to revision \d+, written \d+ seconds ago\."
     assert re.search(reach, ctl(member, "doctor --seconds 0.1").out)
     assert re.search(reach, ctl(member, f"undo /app/ --to {revision}").err)
+
+
+@pytest.mark.timeout(180)
+@pytest.mark.parametrize(("count", "digits"), [(32_000, 20), (2_200, 1_100), (750, 2_100)])
+def test_a_delete_whose_tombstones_exceed_the_quota_is_undone(
+    new_cluster: NewCluster, ctl: Ctl, count: int, digits: int
+) -> None:
+    quota = 4 << 20
+    member = new_cluster(1, quota_backend_bytes=quota).start()[0]
+    revision = fill_and_delete(member, count, batch=50, digits=digits)
+    wait_until("the tombstones", lambda: int(member.client.status()["dbSizeInUse"]) > quota)
+    for _ in range(30):  # Longer than the history that is always kept.
+        member.client.put(b"other", bytes(1000))
+        time.sleep(0.5)
+    assert "full" not in ctl(member, "doctor --seconds 0.1").out
+    done = ctl(member, f"undo /app/ --to {revision} -y")
+    assert (done.code, len(contents(member))) == (0, count + 1), done
+    assert "NOSPACE" not in member.log()
+    wait_until("the quota holds", lambda: int(member.client.status()["dbSizeInUse"]) < quota)
 
 
 def test_a_time_is_resolved_once(new_cluster: NewCluster, ctl: Ctl) -> None:

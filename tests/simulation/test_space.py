@@ -53,12 +53,25 @@ class World:
         assert member.parts.replica.store.compact_rev <= recent, "recent history was compacted"
         return True
 
-    async def fill(self, share: float, member: SimMember | None = None) -> None:
-        """Add live data until this share of the quota is taken, or a write is rejected."""
+    async def restart(self) -> None:
+        members = self.cluster.living()
+        for member in members:
+            member.crash(power=False)
+        await until(lambda: all(member.down for member in members))
+        for member in members:
+            member.start()
+        await until(lambda: self.cluster.leader)
+        await asyncio.sleep(RESUME_SECONDS)
+
+    async def fill(self, share: float, *, in_keys: bool = False) -> None:
+        """Add live data until this share of the quota is taken, or a write is rejected. If it is
+        `in_keys`, its tombstones will take as much again.
+        """
         size = self.random.choice((4_000, 10_000, 30_000))
         for _ in range(int(share * QUOTA / size)):
             key = b"live/%d" % self.random.getrandbits(60)
-            if not await self.accepts(PutRequest(key, bytes(size)), member):
+            request = PutRequest(key + bytes(size)) if in_keys else PutRequest(key, bytes(size))
+            if not await self.accepts(request):
                 return
 
     async def burst(self, number: int, seconds: float) -> None:
@@ -121,6 +134,50 @@ async def a_mass_delete_is_kept_while_there_is_room(world: World) -> None:
     assert world.compacted() > before
 
 
+async def a_delete_takes_no_room(world: World) -> None:
+    random, writes = world.random, 40
+    await world.fill(random.choice((0.56, 0.7, 0.8)), in_keys=True)
+    await asyncio.sleep(1)
+    (_, before), room = world.history[-1], 1 - world.used()
+    assert await world.accepts(DeleteRangeRequest(b"live/", b"live0"))
+    if random.random() < 0.5:
+        await world.restart()
+    for number in range(writes):
+        value = bytes(int(room * QUOTA / 2 / writes))
+        assert await world.accepts(PutRequest(b"other/%d" % number, value))
+        await asyncio.sleep(random.choice((0, 0.1, 3)))
+    await asyncio.sleep(FLOOR_SECONDS + 5)
+    assert world.compacted() <= before, "the deleted keys are gone"
+    assert world.used() > 1 and not world.throttled
+    await asyncio.gather(*(world.burst(number, 25) for number in range(3)))
+    assert world.used() < 1
+
+
+async def tombstones_make_way_for_new_keys(world: World) -> None:
+    """A compaction at the revision of a delete has to keep its tombstones."""
+    await world.fill(0.7, in_keys=True)
+    assert await world.accepts(DeleteRangeRequest(b"live/", b"live0"))
+    await asyncio.sleep(FLOOR_SECONDS + 5)
+    for number in range(180):
+        assert await world.accepts(PutRequest(b"new/%d" % number + bytes(4_000)))
+        await asyncio.sleep(world.random.choice((0, 0.3)))
+
+
+async def after_a_restart_older_history_goes_first(world: World) -> None:
+    async def rewrite(share: float) -> None:
+        for _ in range(int(share * QUOTA / 4_000)):
+            assert await world.accepts(PutRequest(b"hot", bytes(4_000)))
+            await asyncio.sleep(0.5)
+
+    await world.fill(0.3)
+    await rewrite(0.5)
+    _, before = world.history[-1]
+    assert await world.accepts(DeleteRangeRequest(b"live/", b"live0"))
+    await world.restart()
+    await rewrite(0.3)
+    assert 0 < world.compacted() <= before
+
+
 async def a_burst_that_fits_is_not_slowed(world: World) -> None:
     async def seconds_to_write(prefix: bytes, count: int) -> float:
         start, keys = world.now(), [b"%s/%d" % (prefix, number) for number in range(count)]
@@ -180,6 +237,9 @@ async def the_member_that_raised_it_is_down(world: World) -> None:
     [
         bursts_only_slow_down,
         a_mass_delete_is_kept_while_there_is_room,
+        a_delete_takes_no_room,
+        tombstones_make_way_for_new_keys,
+        after_a_restart_older_history_goes_first,
         a_burst_that_fits_is_not_slowed,
         keeping_the_value_counts_as_writing_it,
         deleting_ends_the_alarm,

@@ -122,11 +122,11 @@ def test_waiting_writers_get_room_from_the_oldest_history(paused: bool) -> None:
     database.run(10, puts_per_second=60)
     database.delete(database.live)
     database.run(1, puts_per_second=0)
-    for deleted_is_kept in (True, False):
+    for deleted_is_kept in (True, True, False):
         used = database.used
         database.policy.writer_delayed(1)
         database.run(1, puts_per_second=0)
-        assert database.used < used - 0.09 * QUOTA
+        assert database.used < used - 0.05 * QUOTA
         assert (database.compacted < database.deleted_at) == deleted_is_kept
 
 
