@@ -10,11 +10,12 @@ a traceback, or has failed without the test waiting for its exit.
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Self
 
@@ -32,6 +33,7 @@ __all__ = [
     "Member",
     "Overdue",
     "free_port",
+    "serving",
     "wait_until",
 ]
 
@@ -60,6 +62,31 @@ def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_
             last = error
         time.sleep(POLL_SECONDS)
     raise Overdue(f"not within {seconds:g} s: {what}" + (f" (last: {last!r})" if last else ""))
+
+
+@contextmanager
+def serving(
+    command: list[str], directory: Path, **environment: str
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run another project's server in `directory`. Errors in the block get the end of its log."""
+    log = directory / "server.log"
+    with log.open("wb") as output:
+        process = subprocess.Popen(
+            command,
+            cwd=directory,
+            env=os.environ | environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=subprocess.STDOUT,
+        )
+    try:
+        yield process
+    except Exception as error:
+        error.add_note(log.read_text(errors="replace")[-4000:])
+        raise
+    finally:
+        process.kill()
+        process.wait()
 
 
 class Member(testing.Member):

@@ -22,7 +22,7 @@ from esker.backup.keeper import delete_expired
 from tests.cluster.backups import BackupProcess, keys_in, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
-from tests.cluster.harness import free_port, wait_until
+from tests.cluster.harness import free_port, serving, wait_until
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 boto3 = pytest.importorskip("boto3")
@@ -47,12 +47,12 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subproce
     command = ["weed", "server", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-dir=."]
     command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64"]
     command += ["-volume.max=30", *(f"-{name}={port}" for name, port in ports.items())]
-    with serving(command, ports["s3.port"], tmp_path, monkeypatch) as process:
+    with serving_s3(command, ports["s3.port"], tmp_path, monkeypatch) as process:
         yield process
 
 
 @contextmanager
-def serving(
+def serving_s3(
     command: list[str], port: int, directory: Path, monkeypatch: pytest.MonkeyPatch, **bucket: bool
 ) -> Iterator[subprocess.Popen[bytes]]:
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
@@ -68,15 +68,9 @@ def serving(
             return False
         return True
 
-    with (
-        (directory / "server.log").open("wb") as log,
-        subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as process,
-    ):
-        try:
-            wait_until("the S3 server", created, 120)
-            yield process
-        finally:
-            process.kill()
+    with serving(command, directory) as process:
+        wait_until("the S3 server", created, 120)
+        yield process
 
 
 def test_backup_and_restore(
@@ -126,7 +120,7 @@ def test_minio(locked: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
         monkeypatch.setenv(f"MINIO_{name}", value)
     port = free_port()
     command = ["minio", "server", f"--address=127.0.0.1:{port}", "--certs-dir=certs", "data"]
-    with serving(command, port, tmp_path, monkeypatch, ObjectLockEnabledForBucket=locked):
+    with serving_s3(command, port, tmp_path, monkeypatch, ObjectLockEnabledForBucket=locked):
         if locked:
             rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
             configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}

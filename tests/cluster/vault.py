@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
 from http import HTTPStatus
@@ -12,7 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from tests.cluster.harness import free_port, wait_until
+from tests.cluster.harness import free_port, serving, wait_until
 
 VAULT = shutil.which("vault")
 START_SECONDS = 180.0
@@ -68,7 +67,7 @@ class Vault:
 
 @contextmanager
 def running_vault(directory: Path, endpoints: Iterable[str]) -> Iterator[Vault]:
-    """Yield an initialized, unsealed and active server. It logs to `vault.log` in `directory`."""
+    """Yield an initialized, unsealed and active server."""
     vault = Vault(f"127.0.0.1:{free_port()}")
     cluster_address = f"127.0.0.1:{free_port()}"
     listener = {"address": vault.address, "cluster_address": cluster_address, "tls_disable": True}
@@ -80,26 +79,15 @@ def running_vault(directory: Path, endpoints: Iterable[str]) -> Iterator[Vault]:
         "disable_mlock": True,
     }
     (directory / "vault.json").write_text(json.dumps(settings))
-    with (directory / "vault.log").open("wb") as log:
-        process = subprocess.Popen(
-            ["vault", "server", "-config=vault.json"],
-            cwd=directory,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-        )
 
     def serves(path: str) -> bool:
-        assert process.poll() is None, f"Vault exited:\n{Path(log.name).read_text()}"
+        assert process.poll() is None, "Vault has exited"
         return vault.serves(path)
 
-    try:
+    with serving(["vault", "server", "-config=vault.json"], directory) as process:
         wait_until("Vault is listening", lambda: serves("sys/seal-status"), START_SECONDS)
         keys = vault.call("PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
         vault.root_token = keys["root_token"]
         vault.call("PUT", "sys/unseal", {"key": keys["keys"][0]})
         wait_until("Vault is active", lambda: serves("sys/health"), START_SECONDS)
         yield vault
-    finally:
-        process.kill()
-        process.wait()

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import importlib
 import json
-import os
 import random
 import shutil
 import socket
@@ -32,7 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.cluster.client import Client
-from tests.cluster.harness import free_port, wait_until
+from tests.cluster.harness import free_port, serving, wait_until
 from tests.cluster.space_stories import large_cluster
 from tests.cluster.space_stories.large_cluster import APPS, TEAMS
 from tests.cluster.space_stories.objects import digest
@@ -51,28 +50,6 @@ def while_running(workload: Workload) -> Recorder:
             return b"".join(etcd.connect(WAIT_SECONDS).snapshot())
 
     return record
-
-
-@contextmanager
-def serving(command: list[str], directory: Path, **environment: str) -> Iterator[None]:
-    log = directory / "server.log"
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            command,
-            cwd=directory,
-            env=os.environ | environment,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=subprocess.STDOUT,
-        )
-    try:
-        yield
-    except Exception as error:
-        error.add_note(log.read_text(errors="replace")[-4000:])
-        raise
-    finally:
-        process.kill()
-        process.wait()
 
 
 def _request(server: Client, method: str, path: str, body: bytes | None = None) -> bytes:

@@ -25,8 +25,8 @@ from http import HTTPStatus
 from pathlib import Path
 
 from tests.cluster.client import Client
-from tests.cluster.harness import free_port, wait_until
-from tests.cluster.space_stories.healthy import WAIT_SECONDS, serving, while_running
+from tests.cluster.harness import free_port, serving, wait_until
+from tests.cluster.space_stories.healthy import WAIT_SECONDS, while_running
 from tests.cluster.space_stories.large_cluster import APPS, TEAMS
 from tests.cluster.space_stories.objects import digest
 from tests.cluster.space_stories.story import Story
