@@ -14,6 +14,7 @@ from esker.analyzer.database import Database
 from esker.analyzer.findings import Cause, Finding, counted
 from esker.analyzer.groups import BUSY_REVISIONS, HOT_REVISIONS, Group, Habit
 from esker.analyzer.rewrites import Flapping, Rewrites
+from esker.analyzer.verdict import percent
 from esker.analyzer.wording import origins, subject
 from esker.node.runtime.sizes import human_bytes
 from esker.objects.changes import listed
@@ -26,9 +27,8 @@ API server keeps five to ten minutes.
 """
 HUGE_BYTES = 16_000_000
 """With this much history, fewer writes per key do."""
-REWRITTEN_PUTS = 8
-"""Puts per key from which updates count as rewriting."""
-FEW_FIELDS = 3
+REWRITTEN_PUTS, REWRITTEN_PUTS_IF_LARGE = 8, 3
+"""Puts per key from which updates count as rewriting; fewer if they matter against the quota."""
 LARGE_BYTES = 16 << 10
 
 
@@ -60,7 +60,7 @@ def _outruns_compaction(group: Group, database: Database) -> bool:
 def _is_rewritten(group: Group, database: Database) -> bool:
     total = group.total
     matters = total.live_size and database.file.matters(total.old_size)
-    puts_min = 3 if matters else REWRITTEN_PUTS
+    puts_min = REWRITTEN_PUTS_IF_LARGE if matters else REWRITTEN_PUTS
     return group.habit is not Habit.LOOPING and total.puts >= puts_min * total.keys
 
 
@@ -74,15 +74,16 @@ def _place(group: Group) -> Hashable:
 def _evidence(group: Group, database: Database) -> Iterator[str]:
     """Rows have no timestamps, so the rate is a fraction of all revisions."""
     total = group.total
-    share, each = total.revisions / database.total.revisions, total.size // max(1, total.puts)
-    yield f"That is {100 * share:.0f} % of all revisions, at {human_bytes(each)} per write."
+    share = percent(total.revisions, database.total.revisions)
+    each = total.size // max(1, total.puts)
+    yield f"That is {share} of all revisions, at {human_bytes(each)} per write."
     yield from origins(group)
 
 
 def patroni(group: Group, database: Database) -> Finding | None:
     if group.objects or not _is_rewritten(group, database):
         return None
-    positions = {"xlog_location", "optime"}.intersection(database.rewrites(group).fields()[0])
+    positions = {"xlog_location", "optime"}.intersection(database.rewrites(group).fields)
     if not positions:
         return None
     return Finding(
@@ -100,7 +101,7 @@ def heartbeat(group: Group, database: Database) -> Finding | None:
         return None
     if group.kind == "Node":
         rewrites = database.rewrites(group)
-        is_periodic = all(each.endswith("lastHeartbeatTime") for each in rewrites.fields()[0])
+        is_periodic = all(each.endswith("lastHeartbeatTime") for each in rewrites.fields)
         is_heartbeat = is_periodic and rewrites.writers in ([], ["kubelet"], ["k3s"])
     else:
         is_heartbeat = bool(group.usual(lambda facts: facts.is_heartbeat))
@@ -123,7 +124,7 @@ def readiness(group: Group, database: Database) -> Finding | None:
     if returns < RETURNS_PER_POD_MIN * max(1, rewrites.keys):
         return None
     namespace, _, pod = group.objects[0].name.rpartition("/")
-    crashes = any(each.endswith("restartCount") for each in rewrites.fields()[0])
+    crashes = any(each.endswith("restartCount") for each in rewrites.fields)
     command = shlex.join(["kubectl", "describe", "pod", "-n", namespace, pod])
     where = "why their containers restart" if crashes else "their readiness probe"
     return Finding(
@@ -160,6 +161,10 @@ def fight(group: Group, database: Database) -> Finding | None:
 
 _CONTROLLER_MANAGERS = ["kube-controller-manager"], ["k3s"]
 """They only report what Pods and other objects do, so they are never the cause."""
+GROWTH_BYTES_MIN = 8
+"""A value that grows by less with each write may just have counters that gain digits."""
+REORDERED_SHARE = 0.1
+"""A random order of a few fields is often the same as before, so this fraction is enough."""
 
 
 def rewritten(group: Group, database: Database) -> Finding | None:
@@ -175,14 +180,13 @@ def rewritten(group: Group, database: Database) -> Finding | None:
     else:
         text = f"{name}: written {times}; {what}."
     evidence = list(_evidence(group, database))
-    if rewrites.growth > 8 * rewrites.compared:
+    if rewrites.growth > GROWTH_BYTES_MIN * rewrites.compared:
         growth = human_bytes(rewrites.growth // rewrites.compared)
         evidence.append(f"The value grows by about {growth} with each write.")
     if not total.live_size:
         evidence.append(f"{'It has' if total.keys == 1 else 'They have'} been deleted since.")
 
-    fields, is_complete = rewrites.fields()
-    is_narrow = is_complete and 0 < len(fields) <= FEW_FIELDS
+    fields, is_narrow = rewrites.fields, rewrites.is_narrow
     if rewrites.writers in _CONTROLLER_MANAGERS or group.kind == "Event":
         is_wasteful = False
         remedy = "Find out what keeps changing about the objects that it reports on."
@@ -206,9 +210,8 @@ def rewritten(group: Group, database: Database) -> Finding | None:
 def _change(rewrites: Rewrites, *, is_large: bool) -> tuple[Cause, str, str]:
     """Return the cause, what changes from one revision to the next, and the remedy."""
     who = listed(rewrites.writers) or "the client"
-    fields, is_complete = rewrites.fields()
     if 2 * (rewrites.unchanged + rewrites.reordered) > rewrites.compared:
-        if 10 * rewrites.reordered > rewrites.compared:
+        if rewrites.reordered > REORDERED_SHARE * rewrites.compared:
             remedy = (
                 f"If the order has no meaning, have {who} sort, and skip writes that are equal."
             )
@@ -220,8 +223,8 @@ def _change(rewrites: Rewrites, *, is_large: bool) -> tuple[Cause, str, str]:
         remedy = "Look for clients that overwrite each other, or for a flapping state."
         return Cause.ALTERNATING, _alternation(flapping), remedy
     remedy = f"If possible, have {who} write less often, or move what changes to a small value."
-    if fields:
-        how = "only" if is_complete and len(fields) <= FEW_FIELDS else "mostly"
+    if fields := rewrites.fields:
+        how = "only" if rewrites.is_narrow else "mostly"
         what = f"{how} {listed(fields)} changed"
     elif rewrites.formats["encrypted"]:
         what = "the values are encrypted, so the fields and the writer are unknown"

@@ -10,11 +10,12 @@ import os
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from esker.analyzer.analysis import analyze
 from esker.analyzer.findings import Settings
+from esker.analyzer.report import SpaceReport
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 from esker.client import BlockingClient, Error, Unimplemented, rpcs
@@ -27,24 +28,19 @@ from esker.snapshots.download import download
 PROGRESS_SECONDS = 0.5
 
 
-def cluster_report(
-    client: BlockingClient, prefix: bytes, reporter: Reporter, snapshot: str = ""
-) -> dict[str, Any]:
-    """Return a fresh report as JSON. For etcd, `snapshot` saves downloading one.
-
-    Raises SourceError, SnapshotError and the client's errors.
-    """
+def cluster_report(client: BlockingClient, prefix: bytes, reporter: Reporter) -> dict[str, Any]:
+    """Return a fresh report as JSON. Raises SourceError, SnapshotError and the client's errors."""
     with suppress(Unimplemented):
-        return _report_from_member(client, prefix, reporter)
+        return member_report(client, prefix, reporter)
     settings = etcd_settings(client)
-    with nullcontext(snapshot) if snapshot else temporary_snapshot(client, reporter) as path:
-        return file_report(path, prefix, reporter, settings)
+    with temporary_snapshot(client, reporter) as path:
+        return json_of(file_report(path, prefix, reporter, settings))
 
 
-def file_report(path: str, prefix: bytes, reporter: Reporter, settings: Settings) -> dict[str, Any]:
-    """Return the report on a file or a data directory as JSON. Raises SourceError."""
+def file_report(path: str, prefix: bytes, reporter: Reporter, settings: Settings) -> SpaceReport:
+    """Return the report on a file or a data directory. Raises SourceError."""
     with reporter.counting("analyzing", in_bytes=True) as progress:
-        return json_of(analyze(path, prefix, progress.reach, settings))
+        return analyze(path, prefix, progress.reach, settings)
 
 
 def add_times(report: dict[str, Any], timeline: Timeline) -> None:
@@ -78,9 +74,8 @@ def temporary_snapshot(client: BlockingClient, reporter: Reporter) -> Iterator[s
         yield path
 
 
-def _report_from_member(
-    client: BlockingClient, prefix: bytes, reporter: Reporter
-) -> dict[str, Any]:
+def member_report(client: BlockingClient, prefix: bytes, reporter: Reporter) -> dict[str, Any]:
+    """Ask a member for its report. etcd raises Unimplemented."""
     done = threading.Event()
 
     def poll_progress() -> None:

@@ -9,12 +9,11 @@ from esker.analyzer.findings import FileFacts
 from esker.analyzer.groups import combined, under
 from esker.analyzer.history import KeyHistory
 from esker.analyzer.prefixes import DEPTH_MAX, Keys, children, node_of
-from esker.analyzer.report_json import verdict_json
-from esker.analyzer.verdict import Fix, Verdict
+from esker.analyzer.report_json import verdict_from_json, verdict_json
+from esker.analyzer.verdict import growing
 from esker.analyzer.wording import text_of
 from esker.node.runtime.durations import human_duration
 from esker.node.runtime.sizes import NO_QUOTA_BYTES, human_bytes
-from esker.node.space.advice import FULL_IMMINENT_SECONDS, FULL_SOON_SECONDS, Severity
 
 SHARE_MIN = 0.05
 """The fraction of all growth that makes a prefix worth listing."""
@@ -23,8 +22,6 @@ EXPLAINED_SHARE = 0.7
 KEYS_LISTED_MAX = 3
 LIVE_SHARE = 0.01
 """If history will be compacted, its prefixes are listed only if live data grew less than this."""
-FORECAST_SECONDS_MAX = 30 * 24 * 3600
-"""A later forecast does not change the verdict."""
 KUBERNETES_SECONDS = 1800
 """The API server keeps five to ten minutes of history, so a shorter interval proves nothing."""
 ESKER_ROW_BYTES = 28
@@ -81,12 +78,14 @@ def add_growth(report: dict[str, Any], keys: Keys, earlier: Earlier) -> None:
         "forecast": forecast,
         "prefixes": parts,
     }
+    verdict = verdict_from_json(report["verdict"])
     if lasting > 0 and not earlier.seconds:
-        verdict = report["verdict"]
-        verdict["detail"] = f"{verdict['detail']} This ignores growth: pass --elapsed.".lstrip()
-    elif seconds is not None and seconds < FORECAST_SECONDS_MAX:
+        detail = f"{verdict.detail} This ignores growth: pass --elapsed."
+        verdict = verdict._replace(detail=detail.lstrip())
+    elif seconds is not None:
         is_history = not is_bounded and total["history"] > total["live"]
-        _raise_verdict(report, seconds, Fix.COMPACTION if is_history else Fix.CLIENT)
+        verdict = growing(verdict, seconds, _reached(report, seconds), is_history=is_history)
+    report["verdict"] = verdict_json(verdict)
 
 
 def _is_history_bounded(report: dict[str, Any], earlier: Earlier) -> bool:
@@ -193,23 +192,3 @@ def _reached(report: dict[str, Any], seconds: int) -> str:
     if seconds > 10 * 365 * 86_400:
         return f"{quota} is more than ten years away"
     return f"{quota} will be reached in about {human_duration(seconds)}"
-
-
-def _raise_verdict(report: dict[str, Any], seconds: int, fix: Fix) -> None:
-    """Put the forecast first, unless the verdict is more urgent."""
-    if seconds < FULL_IMMINENT_SECONDS:
-        severity, start = Severity.CRITICAL, "Urgent"
-    elif seconds < FULL_SOON_SECONDS:
-        severity, start = Severity.WARNING, "Act soon"
-    else:
-        severity, start = Severity.ADVICE, "Plan ahead"
-    current = report["verdict"]
-    if current["severity"] == "critical" or (
-        current["severity"] == "warning" and severity is Severity.ADVICE
-    ):
-        return
-    remedy = "find out why the prefixes below grow, or raise the quota"
-    if fix is Fix.COMPACTION:
-        remedy = "most of the growth is history, so have it compacted (--auto-compaction-retention)"
-    text = f"{start}: at this rate, {_reached(report, seconds)}; {remedy}."
-    report["verdict"] = verdict_json(Verdict(severity, fix, text))

@@ -54,6 +54,7 @@ class SpaceReport(msgspec.Struct):
       first. Their sizes add up to the size of the file.
     - `resources`, `namespaces`: empty unless the database has Kubernetes objects.
     - `written`: the newest time in those objects, in RFC 3339.
+    - `histories`: those of all keys, for a comparison with another state.
     """
 
     facts: FileFacts
@@ -67,6 +68,7 @@ class SpaceReport(msgspec.Struct):
     resources: list[Row]
     namespaces: list[Row]
     written: str
+    histories: Keys
 
     @property
     def compaction_frees(self) -> int:
@@ -122,4 +124,5 @@ def make_report(keys: Keys, samples: Samples, facts: FileFacts, prefix: bytes) -
         [TopKey(key, each.size, each.old_size, each.revisions) for key, each in top],
         *owner_tables(database),
         max((each.written for each in database.objects.values()), default=""),
+        keys,
     )

@@ -8,8 +8,9 @@ import msgspec
 
 from esker.analyzer.prefixes import Prefix
 from esker.analyzer.report import SpaceReport
-from esker.analyzer.verdict import Verdict
+from esker.analyzer.verdict import Fix, Verdict
 from esker.analyzer.wording import text_of
+from esker.node.space.advice import Severity
 
 
 def json_of(report: SpaceReport) -> dict[str, Any]:
@@ -71,6 +72,13 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
 def verdict_json(verdict: Verdict) -> dict[str, str]:
     severity = verdict.severity.name.lower() if verdict.severity else "none"
     return verdict._asdict() | {"severity": severity, "fix": verdict.fix.value}
+
+
+def verdict_from_json(fields: dict[str, str]) -> Verdict:
+    severity = None if fields["severity"] == "none" else Severity[fields["severity"].upper()]
+    return Verdict(
+        severity, Fix(fields["fix"]), fields["text"], fields["culprit"], fields["detail"]
+    )
 
 
 def _tree(node: Prefix) -> dict[str, Any]:

@@ -18,6 +18,7 @@ FREQUENT_SHARE = 0.2
 """A field that changes in this fraction of the rewrites is worth naming."""
 FIGHT_SHARE = 0.1
 """A contested field needs only this fraction: each change causes several writes of the status."""
+FEW_FIELDS = 3
 _IS_SHOWN = re.compile(r"[^<]{1,24}").fullmatch
 
 T = TypeVar("T")
@@ -115,18 +116,26 @@ class Rewrites:
         """The frequent writers, most frequent first."""
         return _frequent(self._all_writers, self.compared)
 
-    def fields(self) -> tuple[list[str], bool]:
-        """Return the fields that change frequently, and whether no other field ever changed.
+    @property
+    def fields(self) -> list[str]:
+        """The fields that change frequently.
 
         If every rewrite changes another entry of a map, the map is named.
         """
-        frequent = _frequent(self._subtrees, self.compared)
-        parents = {path[:-1] for path in frequent}
-        named = [path for path in frequent if path not in parents]
-        is_complete = all(
+        return list(map(path_text, self._frequent_paths()))
+
+    @property
+    def is_narrow(self) -> bool:
+        """Whether there are only a few `fields`, and no other field ever changed."""
+        named = self._frequent_paths()
+        return 0 < len(named) <= FEW_FIELDS and all(
             any(path[: len(each)] == each for each in named) for path in self._changes
         )
-        return list(map(path_text, named)), is_complete
+
+    def _frequent_paths(self) -> list[Path]:
+        frequent = _frequent(self._subtrees, self.compared)
+        parents = {path[:-1] for path in frequent}
+        return [path for path in frequent if path not in parents]
 
     def returns(self, field: str) -> int:
         """Return how often a field went back to an earlier value."""

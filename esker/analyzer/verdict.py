@@ -157,11 +157,15 @@ def full_of_free_pages(situation: Situation) -> Verdict | None:
     )
 
 
+HISTORY_PER_LIVE_MIN = 0.1
+"""With less history than this, a full database is full of live data."""
+
+
 def full_of_history(situation: Situation) -> Verdict | None:
     file = situation.file
     if not situation.is_crowded or situation.packed(situation.live) > situation.limit:
         return None
-    if 10 * situation.history < situation.live:
+    if situation.history < HISTORY_PER_LIVE_MIN * situation.live:
         return None
     text = f"{_urgency(file)} {situation.history_share} of the data is history"
     if not file.is_compacted:
@@ -173,6 +177,10 @@ def full_of_history(situation: Situation) -> Verdict | None:
     return Verdict(situation.crowded_severity, Fix.COMPACTION, f"{text}.", detail=detail)
 
 
+SPARE_SHARE_MIN = 0.05
+"""A recovery that frees this fraction of the quota buys enough time to be worth mentioning."""
+
+
 def full_of_live_data(situation: Situation) -> Verdict | None:
     file = situation.file
     if not situation.is_crowded:
@@ -182,7 +190,7 @@ def full_of_live_data(situation: Situation) -> Verdict | None:
     if file.has_alarm and file.is_etcd:
         text += ", and run `eskerctl alarm disarm`"
     spare = file.quota_usage - situation.packed(situation.live)
-    if 20 * spare > file.quota:
+    if spare > SPARE_SHARE_MIN * file.quota:
         detail = f"Meanwhile, `eskerctl space recover` would free about {human_bytes(spare)}."
     else:
         detail = (
@@ -267,6 +275,34 @@ def healthy(situation: Situation) -> Verdict:
     if file.matters(reclaimable := file.settings.reclaimable or 0):
         text += f", and {human_bytes(reclaimable)} of that is history that makes way for writes"
     return Verdict(None, Fix.NONE, f"{text}.")
+
+
+FORECAST_SECONDS_MAX = 30 * 24 * 3600
+"""A later forecast does not change the verdict."""
+_FORECAST_OPENINGS = {
+    Severity.CRITICAL: "Urgent",
+    Severity.WARNING: "Act soon",
+    Severity.ADVICE: "Plan ahead",
+}
+
+
+def growing(current: Verdict, seconds: int, reached: str, *, is_history: bool) -> Verdict:
+    """Put a forecast first, unless the verdict on the present state is more urgent.
+
+    This rule needs an earlier state, so `growth.py` applies it after the others. `reached` says
+    that the quota will be reached in `seconds`.
+    """
+    severity = advice.forecast_severity(seconds)
+    if seconds >= FORECAST_SECONDS_MAX or current.severity is Severity.CRITICAL:
+        return current
+    if current.severity is Severity.WARNING and severity is Severity.ADVICE:
+        return current
+    start = f"{_FORECAST_OPENINGS[severity]}: at this rate, {reached}"
+    if is_history:
+        remedy = "most of the growth is history, so have it compacted (--auto-compaction-retention)"
+        return Verdict(severity, Fix.COMPACTION, f"{start}; {remedy}.")
+    remedy = "find out why the prefixes below grow, or raise the quota"
+    return Verdict(severity, Fix.CLIENT, f"{start}; {remedy}.")
 
 
 def usage(file: FileFacts) -> str:

@@ -13,7 +13,7 @@ from esker.analyzer.kubernetes import plural
 from esker.objects.changes import listed
 from esker.objects.display import one_line
 
-_KEY_LENGTH_MAX = 300
+_KEY_LENGTH_MAX = 500
 
 
 def text_of(key: bytes) -> str:
@@ -22,11 +22,16 @@ def text_of(key: bytes) -> str:
     return one_line(text, len(text))
 
 
+def shortened(key: str) -> str:
+    """Cut a very long key down for a sentence or a table."""
+    return one_line(key, _KEY_LENGTH_MAX)
+
+
 def subject(group: Group, database: Database) -> str:
     """Name a group, as in `The key /a`, `12 keys under /b/` or `4 of 40 Pods of Job ci/build`."""
     keys = group.total.keys
     if not group.objects:
-        where = one_line(text_of(group.prefix), _KEY_LENGTH_MAX)
+        where = shortened(text_of(group.prefix))
         if keys == 1:
             return f"The key {where}"
         number = _part_of(keys, combined(database.under(group.prefix)).keys)
@@ -59,7 +64,7 @@ def origins(group: Group) -> Iterator[str]:
         return
     if not group.objects:
         largest, history = max(group.keys, key=lambda item: item[1].size // item[1].keys)
-        yield f"One of them is {one_line(text_of(history.example or largest), _KEY_LENGTH_MAX)}."
+        yield f"One of them is {shortened(text_of(history.example or largest))}."
         return
     if len(group.objects) < group.total.keys:
         yield f"The details are estimated from {counted(len(group.objects), 'sample')}."

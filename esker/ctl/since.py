@@ -8,22 +8,24 @@ import os
 import tempfile
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from esker.analyzer.analysis import count_keys
-from esker.analyzer.cluster import file_report
-from esker.analyzer.findings import FileFacts, Settings
+from esker.analyzer.cluster import etcd_settings, file_report, member_report
+from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, comparable
 from esker.analyzer.prefixes import Keys
+from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 from esker.backup.catalog import Catalog
 from esker.backup.moments import Moment
 from esker.backup.rebuild import write_snapshot
 from esker.backup.times import revision_at
-from esker.client import BlockingClient, rpcs
+from esker.client import BlockingClient, Unimplemented, rpcs
 from esker.ctl.progress import TERMINAL
 from esker.node.api.messages import RangeRequest
 from esker.node.api.timeline import Timeline
@@ -51,14 +53,26 @@ class Present(NamedTuple):
         return now - unix_time if now and unix_time and now > unix_time else None
 
 
-def read_keys(path: str, revision: int = 0) -> tuple[Keys, FileFacts]:
+def read_present(
+    path: str, client: BlockingClient | None, prefix: bytes, settings: Settings
+) -> tuple[dict[str, Any], Keys]:
+    """Return the JSON report and the keys of a file, which is a snapshot of `client` if given."""
+    if client:
+        with suppress(Unimplemented):
+            return member_report(client, prefix, TERMINAL), _read_keys(path)
+        settings = etcd_settings(client)
+    report = file_report(path, prefix, TERMINAL, settings)
+    return json_of(report), comparable(report.histories, report.facts)
+
+
+def _read_keys(path: str, revision: int = 0) -> Keys:
     with TERMINAL.counting("comparing", in_bytes=True) as progress:
-        keys, facts = count_keys(path, progress.reach, revision)
-    return comparable(keys, facts), facts
+        return comparable(*count_keys(path, progress.reach, revision))
 
 
 def from_file(path: str, present: Present) -> Earlier:
-    keys, facts = read_keys(path)
+    old = file_report(path, b"", TERMINAL, Settings())
+    keys, facts = comparable(old.histories, old.facts), old.facts
     if facts.last_revision > present.report["last_revision"]:
         raise SourceError(
             f"{path} is at revision {facts.last_revision}, after revision"
@@ -67,10 +81,8 @@ def from_file(path: str, present: Present) -> Earlier:
     earlier = Earlier(keys, facts.last_revision, None)
     if written := _time_of(facts.last_revision, present.timeline):
         return earlier._replace(seconds=present.age_of(written))
-    if present.report["written"]:
-        old = file_report(path, b"", TERMINAL, Settings())["written"]
-        if seconds := _seconds_between(old, present.report["written"]):
-            return earlier._replace(seconds=seconds, basis="The times are those in the objects.")
+    if seconds := _seconds_between(old.written, present.report["written"]):
+        return earlier._replace(seconds=seconds, basis="The times are those in the objects.")
     seconds = present.age_of(os.path.getmtime(path))
     if not seconds or seconds < FILE_SECONDS_MIN:
         return earlier
@@ -85,7 +97,7 @@ def from_backup(url: str, moment: Moment, present: Present) -> Earlier:
     with tempfile.TemporaryDirectory(prefix="eskerctl-") as directory:
         path = os.path.join(directory, "snapshot")
         write_snapshot(catalog, point, path, bump=0, old_auth=True, reporter=TERMINAL)
-        keys, _ = read_keys(path)
+        keys = _read_keys(path)
     then = point.generation.time_of(moment) if isinstance(moment, int) else moment.timestamp()
     return Earlier(keys, point.revision, present.age_of(then))
 
@@ -102,8 +114,7 @@ def from_history(moment: Moment, present: Present) -> Earlier:
         raise SourceError(f"revision {revision} is after the last one, {report['last_revision']}")
     compacted, age = report["compact_revision"], present.age_of(then)
     if revision >= compacted:
-        keys, _ = read_keys(present.path, revision)
-        return Earlier(keys, revision, age)
+        return Earlier(_read_keys(present.path, revision), revision, age)
     if client is None:
         raise SourceError(f"revision {revision} has been compacted: pass an older snapshot")
     request = RangeRequest(b"\0", b"\0", keys_only=True, min_create_revision=revision + 1)

@@ -20,8 +20,6 @@ from esker.node.runtime.sizes import human_bytes
 from esker.node.space import advice
 from esker.node.space.advice import (
     FULL_FRACTION,
-    FULL_IMMINENT_SECONDS,
-    FULL_SOON_SECONDS,
     HISTORY_MAX,
     Severity,
 )
@@ -253,7 +251,7 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
         (room.seconds_until_full, room, member)
         for room, member in zip(rooms, members, strict=True)
         if room.left and room.seconds_until_full is not None
-        if room.seconds_until_full < FULL_SOON_SECONDS
+        if advice.forecast_severity(room.seconds_until_full).needs_operator
     ]
     if any("NOSPACE" in member.alarms for member in members):
         what = "The NOSPACE alarm is active. Writes are rejected"
@@ -271,7 +269,7 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
         seconds, room, member = min(soon)
         yield Problem(
             Check.FULL_SOON,
-            Severity.CRITICAL if seconds < FULL_IMMINENT_SECONDS else Severity.WARNING,
+            advice.forecast_severity(seconds),
             f"The database {room.forecast}.",
             _stop_growth(member, room),
             _endpoints(each for _, each, _ in soon),

@@ -33,6 +33,12 @@ class Severity(Enum):
         return self is not Severity.ADVICE
 
 
+def forecast_severity(seconds_until_full: float) -> Severity:
+    if seconds_until_full < FULL_IMMINENT_SECONDS:
+        return Severity.CRITICAL
+    return Severity.WARNING if seconds_until_full < FULL_SOON_SECONDS else Severity.ADVICE
+
+
 def is_fragmented(*, size: int, in_use: int) -> bool:
     """Return whether a file has enough free pages to be worth defragmenting."""
     return size - in_use > max(FREE_BYTES, FREE_FRACTION * size)

@@ -15,6 +15,7 @@ from esker.analyzer.cluster import add_times, cluster_report, file_report, tempo
 from esker.analyzer.explain import explain
 from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, add_growth
+from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 from esker.backup.moments import Moment, parse_moment
 from esker.backup.times import read_timeline
@@ -34,7 +35,7 @@ from esker.ctl.options import (
 from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
-from esker.ctl.since import Present, from_backup, from_file, from_history, read_keys
+from esker.ctl.since import Present, from_backup, from_file, from_history, read_present
 from esker.ctl.ui.page import page_of
 from esker.ctl.views.space import finding_lines, show_report, show_steps
 from esker.doctor.recovery import MemberState, NotReady, Recovery
@@ -86,18 +87,20 @@ def space(
         with (
             temporary_snapshot(client, TERMINAL) if client and since else nullcontext(path) as file
         ):
-            if client:
-                report = cluster_report(client, os.fsencode(prefix), TERMINAL, file)
+            if start:
+                report, keys = read_present(file, client, os.fsencode(prefix), settings)
+            elif client:
+                report = cluster_report(client, os.fsencode(prefix), TERMINAL)
             else:
-                report = file_report(file, os.fsencode(prefix), TERMINAL, settings)
+                report = json_of(file_report(file, os.fsencode(prefix), TERMINAL, settings))
             timeline = read_timeline(None if path else new_client(), backup)
             add_times(report, timeline)
             if start:
-                present = Present(file, client, read_keys(file)[0], report, timeline)
+                present = Present(file, client, keys, report, timeline)
                 earlier = _earlier(start, backup, present)
                 if elapsed:
                     earlier = earlier._replace(seconds=elapsed, basis="")
-                add_growth(report, present.keys, earlier)
+                add_growth(report, keys, earlier)
     except SourceError as error:
         fail(str(error))
     if html:

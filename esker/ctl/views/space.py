@@ -14,6 +14,7 @@ from esker.analyzer.explain import KeyReport
 from esker.analyzer.findings import Cause, counted
 from esker.analyzer.growth import signed_bytes
 from esker.analyzer.verdict import percent
+from esker.analyzer.wording import shortened
 from esker.backup.moments import show_time
 from esker.ctl.output import emit
 from esker.node.runtime.durations import human_duration
@@ -21,7 +22,6 @@ from esker.node.runtime.sizes import human_bytes
 from esker.objects.display import one_line
 
 BAR_WIDTH = 24
-KEY_LENGTH_MAX = 500
 ROWS_SHOWN = 10
 EVIDENCE_SHARE = 0.25
 """A normal finding with this share of the file is shown with its evidence."""
@@ -88,7 +88,7 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield ""
     yield "Largest keys, with their history (size, revisions):"
     for key in report["top_keys"]:
-        yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {_short(key['key'])}"
+        yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {shortened(key['key'])}"
 
 
 def verdict_lines(verdict: Mapping[str, str]) -> Iterator[str]:
@@ -132,7 +132,7 @@ def _growth(growth: Mapping[str, Any]) -> Iterator[str]:
         yield "What grew (live data, history, keys):"
     for part in growth["prefixes"]:
         sizes = f"{signed_bytes(part['live']):>8} {signed_bytes(part['history']):>9}"
-        yield f"  {sizes} {part['keys']:>+8,}  {_short(part['prefix']) or '(all keys)'}"
+        yield f"  {sizes} {part['keys']:>+8,}  {shortened(part['prefix']) or '(all keys)'}"
     yield growth["forecast"]
     yield ""
 
@@ -149,16 +149,12 @@ def _pace(finding: Mapping[str, Any]) -> Iterator[str]:
     yield f"{counted(writes, 'write')} in {span} ({rate}), between {_period(finding)}."
 
 
-def _short(key: str) -> str:
-    return one_line(key, KEY_LENGTH_MAX)
-
-
 def _period(part: Mapping[str, Any]) -> str:
     return f"{show_time(part['since'])} and {show_time(ceil(part['until']))}"
 
 
 def _tree(node: Mapping[str, Any], size_min: float, depth: int) -> Iterator[str]:
-    name = _short(node["prefix"]) or "(all keys)"
+    name = shortened(node["prefix"]) or "(all keys)"
     counts = f"{human_bytes(node['size']):>8} {node['revisions']:>9,} {node['keys']:>8,}"
     yield f"  {counts}  {'  ' * (depth - 1)}{name}"
     for part in node["parts"]:

@@ -14,6 +14,7 @@ from esker.doctor import checks
 from esker.doctor.checks import Check, Problem, Severity
 from esker.doctor.facts import MemberFacts, PrefixLimit, headroom
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS
+from esker.node.space.advice import FULL_SOON_SECONDS
 
 ROOT = Path(__file__).parents[3]
 GIB, DAY = 1 << 30, 86_400
@@ -196,7 +197,7 @@ def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
         ("EskerMemberDown", "== 0", {"error": "refused"}),
         ("EskerNoLeader", "== 0", {"leader": 0}),
         ("EskerQuotaNearlyUsed", f"> {checks.FULL_FRACTION}", NEARLY_FULL),
-        ("EskerQuotaUsedSoon", f", {checks.FULL_SOON_SECONDS})", {"in_use": GIB // 10 + 10**6}),
+        ("EskerQuotaUsedSoon", f", {FULL_SOON_SECONDS})", {"in_use": GIB // 10 + 10**6}),
         ("EskerHistoryNotCompacted", f"> {checks.HISTORY_MAX}", LONG_HISTORY),
         (
             "EskerPrefixQuotaNearlyUsed",
