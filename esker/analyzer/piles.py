@@ -195,7 +195,7 @@ def live(group: Group, database: Database) -> Finding:
     text = f"{_with_creator(group, database)}: live data, {each}."
     if not database.file.matters(total.live_size):
         # Groups that would get the same name are siblings.
-        kin = text.partition(":")[0].lstrip("0123456789,") if group.objects else None
+        kin = text.partition(":")[0].lstrip("0123456789,") if group.objects else group.prefix
         return Finding(Cause.LIVE, text, normal=True, kin=kin)
     who = group.common(lambda facts: facts.creator) or "its application"
     is_pile = database.file.is_full and total.keys >= MANY_KEYS

@@ -16,11 +16,15 @@ from tests import etcd_snapshots
 from tests.cluster.space_stories import STORIES
 from tests.cluster.space_stories.healthy import HEALTHY
 from tests.cluster.space_stories.healthy_held_out import HEALTHY_HELD_OUT
+from tests.cluster.space_stories.healthy_jobs import HEALTHY_JOBS
 from tests.cluster.space_stories.held_out import HELD_OUT
 
 
 def main() -> None:
-    stories = {story.name: story for story in STORIES + HELD_OUT + HEALTHY + HEALTHY_HELD_OUT}
+    stories = {
+        story.name: story
+        for story in STORIES + HELD_OUT + HEALTHY + HEALTHY_HELD_OUT + HEALTHY_JOBS
+    }
     names = sys.argv[1:] or list(stories)
     if unknown := set(names) - set(stories):
         sys.exit(f"no story is named {min(unknown)}; choose from {', '.join(stories)}")

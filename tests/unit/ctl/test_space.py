@@ -16,6 +16,7 @@ from esker.ctl.__main__ import run
 from tests.cluster.space_stories import STORIES
 from tests.cluster.space_stories.healthy import HEALTHY
 from tests.cluster.space_stories.healthy_held_out import HEALTHY_HELD_OUT
+from tests.cluster.space_stories.healthy_jobs import HEALTHY_JOBS
 from tests.cluster.space_stories.held_out import HELD_OUT
 from tests.cluster.space_stories.story import Story as Planted
 from tests.etcd_snapshots import unpack
@@ -68,7 +69,11 @@ def report_on(capsys: pytest.CaptureFixture[str], path: object, *flags: object) 
 
 @pytest.mark.parametrize(
     "name",
-    ["kube-healthy", "patroni-healthy", *(story.name for story in HEALTHY + HEALTHY_HELD_OUT)],
+    [
+        "kube-healthy",
+        "patroni-healthy",
+        *(story.name for story in HEALTHY + HEALTHY_HELD_OUT + HEALTHY_JOBS),
+    ],
 )
 def test_a_healthy_database_gets_no_accusation(
     name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -78,6 +83,14 @@ def test_a_healthy_database_gets_no_accusation(
     assert all(each["normal"] for each in report["findings"])
     allowed = ["none"] if report["compact_revision"] else ["none", "compaction"]
     assert report["verdict"]["fix"] in allowed
+
+
+def test_live_data_under_one_prefix_is_one_finding(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    findings = report_on(capsys, unpack("healthy-salt", tmp_path))["findings"]
+    (live,) = (each["text"] for each in findings if each["cause"] == "live-data")
+    assert live.startswith("1,775 keys under /salt/return/jobs/")
 
 
 @pytest.mark.parametrize(
