@@ -141,10 +141,6 @@ class KeyIndex(msgspec.Struct, gc=False):
             return dead and oldest.main == revision
         return self.main == revision and not self.created
 
-    def count_tombstones(self) -> int:
-        marks = (self.past or b"")[_MAIN.size :: ROW_KEY_BYTES]
-        return marks.count(_TOMBSTONE) + (0 if self.created else 1)
-
     def _past_len(self) -> int:
         return len(self.past) // ROW_KEY_BYTES if self.past else 0
 

@@ -43,7 +43,7 @@ class IndexRestore:
 
     def add(self, rows: Sequence[Row]) -> None:
         """Add the next rows. Raises CorruptionError if one contradicts the rows before it."""
-        entries, leases = self.index.entries, self.leases
+        entries, leases, tombstones = self.index.entries, self.leases, self.index.tombstones
         row_keys: list[bytes] = []
         changed: list[KeyIndex] = []
         try:
@@ -57,6 +57,8 @@ class IndexRestore:
                         valid = mark == b"_" and main >= 0 and sub >= 0 and created
                         if valid and HEAD_BYTES <= start <= end <= len(row) - gap - tail:
                             entries[key] = KeyIndex(key, main, sub, created, version)
+                            if tombstones.stored:
+                                tombstones.key_created(key)
                             if lease:
                                 leases[key] = lease
                             continue
@@ -73,8 +75,10 @@ class IndexRestore:
                             leases.pop(key, None)
                         continue
                 entry = self._add_generation_boundary(row_key, row)
-                if not entry.created:
-                    self.index.tombstones.key_deleted(entry.key)
+                if entry.created:
+                    tombstones.key_created(entry.key)
+                else:
+                    tombstones.key_deleted(entry.key)
                     row_keys.append(row_key[:ROW_KEY_BYTES])
                     changed.append(entry)
         except struct.error as error:

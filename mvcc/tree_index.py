@@ -20,7 +20,7 @@ from sortedcontainers import SortedList
 
 from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.revision import ROW_KEY_BYTES, is_tombstone
-from esker.mvcc.tombstones import Tombstones, tombstone_bytes
+from esker.mvcc.tombstones import Tombstones
 
 _INT64 = struct.Struct(">q")
 _WIDTH = _INT64.size
@@ -263,9 +263,6 @@ class TreeIndex:
             assert entry.key == key, (entry.key, key)
             assert entry.main <= self.modified, (key, entry.main, self.modified)
             entry.check_invariants()
-        stored = sum(e.count_tombstones() * tombstone_bytes(k) for k, e in self.entries.items())
-        sums = self.tombstones
-        assert 0 <= sums.net <= sums.stored == stored <= sums.added, (sums.net, sums.stored, stored)
 
 
 def _count_in(keys: SortedList, span: Span) -> int:

@@ -173,7 +173,7 @@ def full_of_history(situation: Situation) -> Verdict | None:
     text += ": run `eskerctl space recover`"
     if not file.compacts_by_space:
         text += f", and then {_keep_compacted(situation)}"
-    detail = "Recovery keeps every key, but older revisions can no longer be read or undone."
+    detail = "Recovery keeps all current values, but earlier changes can no longer be undone."
     return Verdict(situation.crowded_severity, Fix.COMPACTION, f"{text}.", detail=detail)
 
 
@@ -272,7 +272,7 @@ def fragmented(situation: Situation) -> Verdict | None:
 def healthy(situation: Situation) -> Verdict:
     file = situation.file
     text = f"Nothing needs doing: the database is at {usage(file)}"
-    if file.matters(reclaimable := file.settings.reclaimable or 0):
+    if file.matters(reclaimable := min(file.used, file.settings.reclaimable or 0)):
         text += f", and {human_bytes(reclaimable)} of that is history that makes way for writes"
     return Verdict(None, Fix.NONE, f"{text}.")
 

@@ -102,7 +102,10 @@ def compose(
 ) -> Parts:
     loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
-    quota = Quota(config.quota_backend_bytes, applier.quota)
+    mode, retention = config.compaction
+    quota = Quota(
+        config.quota_backend_bytes, applier.quota, by_space=mode == "space" and retention > 0
+    )
     policy = _policy(config, replica, quota)
     admission = _admission(config, replica, quota, policy)
     own = identity.member_id

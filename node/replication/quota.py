@@ -19,9 +19,12 @@ class Quota:
 
     - `replicated`: whether a cluster-wide quota is set.
     - `bytes`: the quota in effect.
+    - `_by_space`: history is compacted when its room is needed. A delete must then take no room, or
+      it would force its own compaction (`mvcc/tombstones.py`).
     """
 
-    def __init__(self, flag_bytes: int, cluster: ClusterQuota) -> None:
+    def __init__(self, flag_bytes: int, cluster: ClusterQuota, *, by_space: bool = False) -> None:
+        self._by_space = by_space
         self._flag_bytes = flag_bytes
         self._cluster = cluster
         cluster.observers.append(self._changed)
@@ -40,13 +43,11 @@ class Quota:
         return self._cluster.bytes or self._flag_bytes
 
     def room(self, replica: Replica) -> int:
-        """Return the bytes that are left; negative if the quota is exceeded.
-
-        A delete takes no room: its tombstones count only once new keys have replaced the deleted
-        ones (`mvcc/tombstones.py`).
-        """
+        """Return the bytes that are left; negative if the quota is exceeded."""
         used = replica.backend.size().in_use + replica.backend.pending_bytes()
-        return self.bytes - used + replica.store.index.tombstones.net
+        if self._by_space:
+            used -= replica.store.index.tombstones.exempt
+        return self.bytes - used
 
     def _changed(self) -> None:
         log.info("quota changed", extra={"quota": self.bytes})

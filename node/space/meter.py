@@ -39,6 +39,7 @@ class Usage(NamedTuple):
     - `compacted`: the compact revision, or a number below 1.
     - `idle`: all compactions have finished.
     - `alarm`: a member is out of space.
+    - `new_tombstones`: those that are not yet part of `superseded`.
     - `inherited`: ascending (revision, `superseded` by then) for history loaded from a file.
     """
 
@@ -49,6 +50,7 @@ class Usage(NamedTuple):
     compacted: int
     idle: bool
     alarm: bool = False
+    new_tombstones: int = 0
     inherited: tuple[tuple[int, int], ...] = ()
 
 
@@ -81,6 +83,7 @@ class Meter:
             compacted=store.compact_rev,
             idle=replica.compactor.idle,
             alarm=alarm,
+            new_tombstones=min(self._newest, store.index.tombstones.stored),
             inherited=self._inherited,
         )
 

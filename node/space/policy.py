@@ -23,6 +23,7 @@ from typing import NamedTuple
 from prometheus_client import Metric
 from prometheus_client.core import GaugeMetricFamily
 
+from esker.node.config.settings import FLOOR_MS
 from esker.node.runtime.feature import Feature
 from esker.node.space.meter import Usage
 
@@ -39,6 +40,10 @@ RELIEF_SHARE = 0.1
 """The fraction of the quota that one compaction frees when room is needed."""
 RELIEF_SHARE_MIN, RELIEF_SHARE_MAX = 0.01, 0.2
 """It settles for the first rather than free more than the second, which may be a mass delete."""
+PRESSURE_SECONDS, PRESSURE_DECAY = 4.0, 0.9
+"""Such a large step also needs delays of this much, where earlier ones fade with every check. A
+single write reaches that only if it takes a fifth of the room.
+"""
 SAMPLES_PER_QUOTA = 1_000
 """Older samples are thinned out to about this many for each quota's worth of changes."""
 
@@ -61,6 +66,7 @@ class BySpace(Feature):
     - `_recent`: the samples within the floor. `_old`: earlier ones. The first of these is at or
       before the compact revision, so there is always one.
     - `_last`: the usage at the last check. `_waited`: the writers' delays since then, in seconds.
+    - `_pressure`: the decaying sum of earlier delays.
     """
 
     def __init__(
@@ -73,7 +79,7 @@ class BySpace(Feature):
         self._window_ms = window_ms
         self._floor_ms = floor_ms
         self._last = usage()
-        self._waited = 0.0
+        self._waited = self._pressure = 0.0
         self._recent: deque[_Sample] = deque()
         self._old = deque([_Sample(0, self._last.compacted, self._last.written, 0)])
 
@@ -82,8 +88,14 @@ class BySpace(Feature):
         return self._usage().superseded - self._old[0].superseded
 
     def reclaimable_bytes(self) -> int:
-        """Estimate the history that will be compacted as soon as its room is needed."""
-        return self._freed_by(self._old[-1])
+        """Estimate the history that will be compacted as soon as its room is needed.
+
+        Writers wait out the default floor. Leaving it out would make a database look full right
+        after a mass delete, and the remedy for that destroys what an undo needs.
+        """
+        if self._floor_ms > FLOOR_MS:
+            return self._freed_by(self._old[-1])
+        return self.history_bytes() + self._usage().new_tombstones
 
     def writer_delayed(self, seconds: float) -> None:
         """Record that a write has to wait for a compaction."""
@@ -93,6 +105,7 @@ class BySpace(Feature):
         """A follower compacts too if its writers wait, because the leader cannot know that."""
         last, usage = self._last, self._usage()
         writers_wait = self._waited >= WAITED_SECONDS
+        self._pressure = PRESSURE_DECAY * self._pressure + self._waited
         self._last, self._waited = usage, 0.0
         self._sample(now_ms, revision, usage)
         # The free space includes a compaction only once its last step has been committed.
@@ -104,7 +117,7 @@ class BySpace(Feature):
             return None
         targets = [self._past_window(now_ms, usage), self._crowded_out(usage)]
         if writers_wait or usage.alarm:
-            targets.append(self._relief(usage.quota))
+            targets.append(self._relief(usage))
         target = max(each.revision for each in targets)
         return target if target > usage.compacted else None
 
@@ -128,12 +141,16 @@ class BySpace(Feature):
             target = following
         return target if self._freed_by(target) > STEP_SHARE * usage.free else self._old[0]
 
-    def _relief(self, quota: int) -> _Sample:
+    def _relief(self, usage: Usage) -> _Sample:
         """Return how far to compact for writers that are waiting or have been rejected."""
+        is_urgent = usage.alarm or self._pressure >= PRESSURE_SECONDS
         for sample, following in pairwise(self._old):
-            is_last_resort = self._freed_by(following) > RELIEF_SHARE_MAX * quota
-            wanted = RELIEF_SHARE_MIN if is_last_resort else RELIEF_SHARE
-            if self._freed_by(sample) >= wanted * quota:
+            share = self._freed_by(sample) / usage.quota
+            if self._freed_by(following) > RELIEF_SHARE_MAX * usage.quota:
+                if share >= RELIEF_SHARE_MIN:
+                    return sample
+                return following if is_urgent else self._old[0]
+            if share >= RELIEF_SHARE:
                 return sample
         return self._old[-1]
 

@@ -159,7 +159,7 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
         if dry_run:
             return
         if not yes:
-            confirm("Older revisions will no longer be readable. Continue?")
+            confirm("Older revisions will no longer be readable, not even by `undo`. Continue?")
         after = recovery.run(TERMINAL)
     except NotReady as error:
         fail(str(error))

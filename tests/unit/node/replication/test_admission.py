@@ -56,9 +56,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
 def new_admission(
     machine: Machine, used_bytes: int = 0, quota: int = 1000, pacing: Pacing | None = None
 ) -> Admission:
-    """`used_bytes` is without the machine's tombstones, which do not count."""
-    size = BackendSize(10_000, used_bytes + machine.store.index.tombstones.net)
-    backend = SimpleNamespace(size=lambda: size, pending_bytes=lambda: 0)
+    backend = SimpleNamespace(size=lambda: BackendSize(10_000, used_bytes), pending_bytes=lambda: 0)
     replica: Any = SimpleNamespace(
         store=machine.store,
         applier=machine.applier,

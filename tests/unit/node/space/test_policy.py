@@ -124,9 +124,21 @@ def test_waiting_writers_get_room_from_the_oldest_history(paused: bool) -> None:
     database.run(1, puts_per_second=0)
     for deleted_is_kept in (True, True, False):
         used = database.used
-        database.policy.writer_delayed(1)
+        database.policy.writer_delayed(5)
         database.run(1, puts_per_second=0)
         assert database.used < used - 0.05 * QUOTA
+        assert (database.compacted < database.deleted_at) == deleted_is_kept
+
+
+def test_one_short_wait_does_not_cost_a_mass_delete() -> None:
+    database = Database(live=int(0.96 * QUOTA))
+    database.run(1, puts_per_second=0)
+    database.delete(database.live)
+    database.run(1, puts_per_second=0)
+    for seconds, deleted_is_kept in ((1, True), (10, False)):
+        for _ in range(seconds):
+            database.policy.writer_delayed(1)
+            database.run(0.01, puts_per_second=0)
         assert (database.compacted < database.deleted_at) == deleted_is_kept
 
 
