@@ -14,7 +14,7 @@ starts a new one.
 Generations that follow from one another form an epoch. A new epoch begins when the cluster has gone
 backwards or was replaced. Only a person can know which epoch has the right data, so retention never
 deletes another epoch, and a restore never chooses among them. Within an epoch, retention keeps the
-last state of every generation, since nobody saw what happened in the gap after it.
+last state before every gap, since nobody saw what happened in it.
 
     destination   where files are stored: a directory or S3
     files         their names and contents

@@ -67,6 +67,11 @@ class Generation:
         """What the files cover from the first to the last, ignoring any gaps."""
         return _extent(self.snapshots + self.changes)
 
+    @property
+    def current_at(self) -> float:
+        """When it was last up to date, in Unix seconds; 0 if never."""
+        return max((f.time for f in self.snapshots + self.changes if not f.late), default=0)
+
     def without(self, names: Collection[str]) -> Self:
         return replace(
             self,

@@ -13,9 +13,8 @@ loss, begins a new epoch. Neither is proof, so retention keeps the state before 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from typing import NamedTuple
 
 from esker.backup.catalog import Catalog, Point, latest_restorable
@@ -57,11 +56,11 @@ class _Version(NamedTuple):
 _Known = dict[bytes, _Version]
 
 
-def find_discontinuity(catalog: Catalog, member: BlockingClient, endpoints: Iterable[str]) -> str:
+def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: bool) -> str:
     """Return why the cluster may not follow from the catalog's generations, or an empty string.
 
-    It reads a whole snapshot, and the cluster's keys without their values. `endpoints` are all
-    members. Raises DestinationError and the client's errors.
+    It reads a whole snapshot, and the cluster's keys without their values. `restarted` is from
+    `may_have_restarted`. Raises DestinationError and the client's errors.
     """
     point = latest_restorable(catalog.generations)
     if point is None:
@@ -72,16 +71,15 @@ def find_discontinuity(catalog: Catalog, member: BlockingClient, endpoints: Iter
         raise
     except (BackupError, OSError) as error:
         return f"it cannot be compared with the backup ({error})"
-    has_restarted = partial(_has_restarted, member, endpoints, catalog.generations[-1].extent.end)
     try:
-        return _compare(known, point, member, point.revision, has_restarted)
+        return _compare(known, point, member, point.revision, restarted=restarted)
     except Compacted:
-        return _compare(known, point, member, 0, has_restarted)
+        return _compare(known, point, member, 0, restarted=restarted)
 
 
-def _has_restarted(client: BlockingClient, endpoints: Iterable[str], since: float) -> bool:
+def may_have_restarted(client: BlockingClient, since: float) -> bool:
     """Return True unless a member is known to have been running since that Unix time."""
-    for endpoint in endpoints:
+    for endpoint in client.endpoints:
         with suppress(Error):
             if start_time(client.settings, endpoint) + START_TIME_ERROR_SECONDS < since:
                 return False
@@ -103,11 +101,7 @@ def _read_backup(catalog: Catalog, point: Point) -> _Known:
 
 
 def _compare(
-    known: _Known,
-    point: Point,
-    member: BlockingClient,
-    revision: int,
-    has_restarted: Callable[[], bool],
+    known: _Known, point: Point, member: BlockingClient, revision: int, *, restarted: bool
 ) -> str:
     """Compare the backup at `point` with the cluster at `revision`, or now if that is 0."""
     pairs = member.range("", prefix=True, keys_only=True, revision=revision)
@@ -135,7 +129,7 @@ def _compare(
     if before - count > min(max(LOST_SHARE * before, LOST_KEYS), LOST_SHARE_ALONE * before):
         return f"it has {count} keys without a lease, and the backup has {before}"
     lost = [key for key, each in missing.items() if each.modified > confirmed and not each.lease]
-    if lost and has_restarted():
+    if lost and restarted:
         return (
             f"it may have restarted, and lacks the last keys written, such as {quoted(min(lost))}"
         )
@@ -149,7 +143,8 @@ def describe_gap_after(url: str, point: Point, *, may_delete: bool) -> str:
     text = (
         f"the backup missed the changes after {point}, and keeps that state in case the cluster"
         f" lost data then. `{shlex.join([*compare, '--backup', url, generation])}`, with the"
-        " cluster's --endpoints, lists the keys that have changed since"
+        " cluster's --endpoints, lists the keys that have changed since, with missing leased ones"
+        " as skipped. To put lost keys back, give their prefix instead of --all"
     )
     if may_delete:
         delete = shlex.join(["eskerctl", "backup", "delete", url, generation])

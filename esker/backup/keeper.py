@@ -13,7 +13,7 @@ import tempfile
 import time
 from typing import NoReturn
 
-from esker.backup.catalog import Generation
+from esker.backup.catalog import Generation, Span
 from esker.backup.continuity import advise_deletion, describe_epochs
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError
@@ -202,8 +202,8 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
     """In the epoch of the generation `current`, delete the files that no restore to a time after
     `cutoff` (Unix seconds) needs.
 
-    Only a snapshot from before the cutoff makes files expire. Every generation keeps its last
-    state, because the cluster may have lost data in the gap after it. A file must be older by
+    Only a snapshot from before the cutoff makes files expire. A generation that is followed by a
+    gap keeps its last state, because the cluster may have lost data then. A file must be older by
     revision as well as by time, so a wrong clock cannot cost the latest point.
     """
     names = [name for name in list_generations(destination) if epoch_of(name) == epoch_of(current)]
@@ -223,14 +223,24 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
         )
     }
     for generation in generations:
-        changes = generation.changes
-        is_superseded = any(all(_precedes(f, base) for f in changes) for base in bases.values())
-        if base := bases.get(generation.name):
+        files = generation.snapshots + generation.changes
+        is_superseded = any(
+            all(_precedes(file, bases[other.name]) for file in files)
+            for other in generations
+            if other.name in bases
+            if not generation.snapshots or _overlaps(generation.extent, other.extent)
+        )
+        if is_superseded and generation.name != current:
+            delete_files(destination, files)
+        elif base := bases.get(generation.name):
             delete_files(destination, (file for file in generation.snapshots if file < base))
-            delete_files(destination, (file for file in changes if _precedes(file, base)))
-        elif is_superseded and not generation.snapshots and generation.name != current:
-            delete_files(destination, changes)
+            delete_files(destination, (f for f in generation.changes if _precedes(f, base)))
     destination.delete_abandoned(now - ABANDONED_SECONDS)
+
+
+def _overlaps(earlier: Span, later: Span) -> bool:
+    """Return whether there is no gap in between, as when two processes have backed up together."""
+    return later.first <= earlier.last and later.start <= earlier.end
 
 
 def _precedes(file: File, base: File) -> bool:

@@ -27,7 +27,7 @@ import msgspec
 
 from esker.backup.auth import ROOT_ADVICE, AuthReader
 from esker.backup.catalog import Catalog, Generation, read_generations
-from esker.backup.continuity import find_discontinuity
+from esker.backup.continuity import find_discontinuity, may_have_restarted
 from esker.backup.destination import Destination
 from esker.backup.errors import BadBackupFile, DestinationError
 from esker.backup.files import (
@@ -101,6 +101,7 @@ class WentBackwards(HistoryBroken):
 class _Chain:
     """The end of a generation. `pending` is the next file, and is updated as changes arrive.
 
+    - `current_at`: when it was last up to date, in Unix seconds.
     - `lease_of`: the leases that have been queued, by key. An ID may be granted again with another
       TTL, but the keys are deleted in between.
     - `lookups`: the queue of leases whose TTLs are to be looked up, as an ordered set.
@@ -110,6 +111,7 @@ class _Chain:
 
     generation: str
     pending: Changes
+    current_at: float = 0.0
     sealed_at: float = 0.0
     sealed_auth: Auth | None = None
     lease_of: dict[bytes, int] = field(default_factory=dict)
@@ -171,6 +173,9 @@ class Shipper:
         # After the listing, in which a second process may already have a later revision.
         header = self._probe(member)
         _check_header(chain, header)
+        is_outage = not chain.sealed_at or abs(time.time() - chain.current_at) > STALE_SECONDS
+        if chain.pending.anchor and is_outage:
+            self._check_after_outage(chain, member)
         create = WatchCreateRequest(*op.key_range("", prefix=True), chain.pending.last)
         try:
             with member.open(rpcs.WATCH, WatchRequest(create)) as stream:
@@ -188,6 +193,17 @@ class Shipper:
                 f"the backup is at revision {chain.pending.last}, but the history up to"
                 f" {error.compact_revision} has been compacted"
             ) from error
+
+    def _check_after_outage(self, chain: _Chain, member: BlockingClient) -> None:
+        """Raise WentBackwards if the cluster has restarted unobserved, and its keys do not fit.
+
+        The watch compares only one revision, and an old copy of the cluster can repeat a heartbeat.
+        """
+        if may_have_restarted(self._client, chain.current_at):
+            generation = Generation.read(self._destination, chain.generation)
+            catalog = Catalog(self._destination, [generation], [generation])
+            if reason := find_discontinuity(catalog, member, restarted=True):
+                raise WentBackwards(f"the cluster does not continue the backup: {reason}")
 
     def _ship(
         self,
@@ -213,6 +229,7 @@ class Shipper:
             deadline = time.monotonic() + ROUND_SECONDS
             self._upload()
             if current:
+                chain.current_at = probed_at
                 self._status.confirm(source, chain.pending.last, stored=not self._backlog)
             while sum(len(data) for _, data in self._backlog) > BACKLOG_BYTES:
                 time.sleep(ROUND_SECONDS)
@@ -249,7 +266,8 @@ class Shipper:
                 reason = "its revision is lower"
             else:
                 catalog = Catalog(self._destination, own, everything)
-                reason = find_discontinuity(catalog, member, self._client.endpoints)
+                restarted = may_have_restarted(self._client, own[-1].current_at)
+                reason = find_discontinuity(catalog, member, restarted=restarted)
             if reason:
                 log.warning("the cluster does not continue %s: %s", own[-1].name, reason)
             elif chain:
@@ -279,7 +297,13 @@ class Shipper:
             anchor=last.anchor,
             previous=file.name,
         )
-        return _Chain(generation.name, pending, lost_lookups=last.more_ttls)
+        return _Chain(
+            generation.name,
+            pending,
+            current_at=generation.current_at,
+            sealed_auth=last.auth,
+            lost_lookups=last.more_ttls,
+        )
 
     def _probe(self, member: BlockingClient) -> ResponseHeader:
         """Return the header of a linearizable read, and update `_compacted`."""

@@ -13,9 +13,10 @@ from esker.backup.files import epoch_of, list_generations
 from esker.backup.moments import Moment
 from esker.backup.rebuild import keys_at
 from esker.backup.times import describe_history, revision_at
-from esker.client import BlockingClient, Compacted, KeyValue, rpcs
+from esker.client import BlockingClient, Compacted, KeyValue, PermissionDenied, rpcs
 from esker.client.codec import decode
 from esker.node.api.messages import RangeRequest, ResponseHeader
+from esker.node.space.advice import FULL_FRACTION
 from esker.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
 from esker.undo.plan import Change, LeaseOptions, Plan, make_plan
@@ -23,6 +24,7 @@ from esker.undo.saved import Origin, load
 
 _ATTEMPTS = 3
 """How often the current keys are read if compactions keep overtaking the read."""
+_ROW_BYTES = 64
 
 
 class Target(NamedTuple):
@@ -54,8 +56,8 @@ class Planner:
         Raises UndoError, BackupError and the client's errors.
         """
         cluster_id = self.read_header().cluster_id
-        if target.backup and not target.generation:
-            self._mention_other_epochs(target.backup)
+        if target.backup and not target.generation and not target.saved:
+            _check_one_epoch(target.backup)
         if not target.generation:
             revision = revision_at(self._client, target.moment, target.backup, self._reporter)
             if revision > (current := self.read_header().revision):
@@ -77,12 +79,14 @@ class Planner:
         revision, old = self._read_backup(target, cluster_id)
         return revision, self._plan_from(old, leases)
 
-    def _mention_other_epochs(self, backup: str) -> None:
-        if len(set(map(epoch_of, list_generations(open_destination(backup))))) > 1:
-            self._reporter.note(
-                "The backup also has what the cluster held before it went backwards. To read that,"
-                " add a --generation from `eskerctl backup list`."
-            )
+    def may_fill_quota(self, plan: Plan) -> bool:
+        """Return whether a plan's writes leave little room. It is False if that is unknown."""
+        try:
+            status = self._client.call(rpcs.STATUS)
+        except PermissionDenied:
+            return False
+        size = sum(_ROW_BYTES + len(each.key) + len(each.value or b"") for each in plan.changes)
+        return 0 < FULL_FRACTION * status.dbSizeQuota < status.dbSizeInUse + size
 
     def origin(self, revision: int) -> Origin:
         return Origin(self.read_header().cluster_id, revision, self._key, self._range_end)
@@ -146,6 +150,16 @@ class Planner:
             return True
 
         return bisect_left(range(self.read_header().revision), True, lo=1, key=is_readable)
+
+
+def _check_one_epoch(backup: str) -> None:
+    """Raise UndoError if a point is ambiguous. The names alone usually show that it is not."""
+    names = list_generations(open_destination(backup))
+    if len(set(map(epoch_of, names))) > 1 and len(Catalog.read(backup).epochs) > 1:
+        raise UndoError(
+            "the cluster has gone backwards or was replaced, so the backup has several histories:"
+            " see `eskerctl backup list`, and choose one with --generation"
+        )
 
 
 def _counted(pairs: Iterable[KeyValue], progress: ProgressBar) -> Iterator[KeyValue]:

@@ -184,11 +184,14 @@ def test_a_compaction_that_overtakes_the_backup(new_servers: NewServers, tmp_pat
         backup.kill()
         client.delete(b"a")
         client.compact(client.put(b"b", b"1"))
+        in_the_gap = datetime.now(UTC).isoformat()
         backup.start()
         backup.wait_for(6)
         ok("backup", "verify", backup.destination, at=all_of(cluster))
     spans = json.loads(ok("backup", "list", backup.destination, "-w", "json", at=""))
     assert [(span["first_revision"], span["last_revision"]) for span in spans] == [(3, 4), (6, 6)]
+    done = run("backup", "restore", backup.destination, str(tmp_path / "db"), "--to", in_the_gap)
+    assert done.code == 1 and "outside the backup" in done.err
     assert "the history up to 6 has been compacted" in backup.log()
 
 
@@ -288,9 +291,11 @@ def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
 
 
 @pytest.mark.parametrize("lost", ["new keys", "one new key", "one overwrite"])
-def test_a_cluster_that_starts_from_an_old_copy_and_compacts(
-    new_servers: NewServers, tmp_path: Path, lost: str
+@pytest.mark.parametrize("compact", [True, False])
+def test_a_cluster_that_starts_from_an_old_copy(
+    new_servers: NewServers, tmp_path: Path, lost: str, compact: bool
 ) -> None:
+    """It even repeats the backup's last revision, which is a heartbeat."""
     cluster, old = new_servers(ESKER, 1).start(), tmp_path / "old"
     member = cluster[0]
 
@@ -306,16 +311,25 @@ def test_a_cluster_that_starts_from_an_old_copy_and_compacts(
     cluster.start()
     with new_backup(tmp_path, cluster) as backup:
         key = b"01199" if lost == "one overwrite" else b"new"
-        backup.wait_for(put(1200, 1400) if lost == "new keys" else member.client.put(key, b""))
+        revision = put(1200, 1400) if lost == "new keys" else member.client.put(key, b"")
+        backup.wait_for(member.client.put(b"00000", b""))
         backup.kill()
         member.stop()
         shutil.rmtree(member.data_dir)
         old.rename(member.data_dir)
+        while cluster.start()[0].client.revision() < revision:
+            member.client.put(b"00001", b"")
         for _ in range(5):
-            cluster.start()[0].client.put(b"00000", b"")
-        member.client.compact(member.client.revision())
+            member.client.put(b"00000", b""), member.client.put(b"00001", b"")
+            time.sleep(0.4)  # The member has been up for a while when the backup starts.
+        if compact:
+            member.client.compact(member.client.revision())
         backup.start()
         wait_until("the alarm", lambda: "ERROR the cluster has gone backwards" in backup.log())
+        undo = "undo", "--all", f"--to={revision}", "--backup", backup.destination, "--dry-run"
+        wait_until("the new epoch", lambda: len(Catalog.read(backup.destination).epochs) == 2)
+        done = run(*undo, at=all_of(cluster))
+        assert done.code == 1 and "choose one with --generation" in done.err
 
 
 @pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])

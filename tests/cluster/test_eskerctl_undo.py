@@ -315,6 +315,7 @@ def test_a_mass_delete_outlasts_the_default_compaction(new_cluster: NewCluster, 
     assert "History goes back to the first revision." in doctor.out
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert (done.code, len(contents(member))) == (0, 751), done
+    assert "Warning: room is short" in done.out
     assert "NOSPACE" not in member.log()
     reach = r"History goes back to revision \d+, written \d+ seconds ago\."
     assert re.search(reach, ctl(member, "doctor --seconds 0.1").out)
@@ -330,14 +331,20 @@ def test_a_delete_whose_tombstones_exceed_the_quota_is_undone(
     member = new_cluster(1, quota_backend_bytes=quota).start()[0]
     revision = fill_and_delete(member, count, batch=50, digits=digits)
     wait_until("the tombstones", lambda: int(member.client.status()["dbSizeInUse"]) > quota)
+    assert ctl(member, "space").out.startswith("Nothing needs doing")
     for _ in range(30):  # Longer than the history that is always kept.
         member.client.put(b"other", bytes(1000))
         time.sleep(0.5)
     assert "full" not in ctl(member, "doctor --seconds 0.1").out
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert (done.code, len(contents(member))) == (0, count + 1), done
+
+    def fits_after_a_write() -> bool:
+        member.client.put(b"other", bytes(10_000))
+        return int(member.client.status()["dbSizeInUse"]) < quota
+
+    wait_until("the tombstones have made way", fits_after_a_write, 60)
     assert "NOSPACE" not in member.log()
-    wait_until("the quota holds", lambda: int(member.client.status()["dbSizeInUse"]) < quota)
 
 
 def test_a_time_is_resolved_once(new_cluster: NewCluster, ctl: Ctl) -> None:

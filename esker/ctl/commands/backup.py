@@ -8,6 +8,7 @@ import shlex
 import signal
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import NoReturn
 from urllib.parse import urlsplit
@@ -321,10 +322,10 @@ def delete(args: Sequence[str], names: Sequence[str], yes: bool) -> None:
         fail(f"{newest.name} is in use. Stop `backup run`, and wait {HOLE_SECONDS} seconds")
     doomed = [each for each in catalog.generations if each.name in names]
     kept = [each for each in catalog.generations if each.name not in names]
-    for verb, generations in (("delete", doomed), ("keep", kept[-1:])):
-        for each in generations:
-            point = latest_restorable([each]) or latest_point([each])
-            click.echo(f"{verb:6}  {_describe(catalog, point)}", err=True)
+    points = [latest_restorable([each]) or latest_point([each]) for each in doomed + kept[-1:]]
+    for point, text in zip(points, _describe(catalog, points), strict=True):
+        verb = "delete" if point.generation.name in names else "keep"
+        click.echo(f"{verb:6}  {text}", err=True)
     if not yes:
         confirm("This cannot be undone. Continue?")
     for each in doomed:
@@ -349,8 +350,8 @@ def _show_candidates(catalog: Catalog, candidates: Sequence[Point]) -> None:
         f" {len(candidates)} histories. From the oldest to the newest:",
         err=True,
     )
-    for point in candidates:
-        click.echo(f"\n  {_describe(catalog, point)}", err=True)
+    for point, text in zip(candidates, _describe(catalog, candidates), strict=True):
+        click.echo(f"\n  {text}", err=True)
         if point.generation.plan(point.revision):
             click.echo(f"    {_command_for(point)}", err=True)
     click.echo(err=True)
@@ -368,17 +369,34 @@ def _command_for(point: Point) -> str:
     return shlex.join(words)
 
 
-def _describe(catalog: Catalog, point: Point) -> str:
-    """Say what a point holds. That takes as long as downloading it."""
+def _describe(catalog: Catalog, points: Sequence[Point]) -> Iterator[str]:
+    """Say what each point holds, and what the others lack. This downloads them all."""
+    found = [_keys_at(catalog, point) for point in points]
+    holders = Counter(key for keys in found if isinstance(keys, list) for key in keys)
+    for point, keys in zip(points, found, strict=True):
+        if not isinstance(keys, list):
+            yield f"{point.generation.name}: its keys are unknown: {keys}"
+            continue
+        text = f"{point.generation.name}: {_count(keys)} at {point}"
+        own = [key for key in keys if holders[key] == 1]
+        if 0 < len(own) < len(keys):
+            text += f"; only here: {_count(own)}"
+        if shown := own or keys:
+            samples = shown[:: max(1, len(shown) // SAMPLES)][:SAMPLES]
+            text += f", such as {', '.join(map(quoted, samples))}"
+        yield text
+
+
+def _keys_at(catalog: Catalog, point: Point) -> list[bytes] | Exception:
     try:
         with open_history(catalog, point, TERMINAL) as history:
-            keys = history.keys()
+            return history.keys()
     except (BackupError, OSError) as error:
-        return f"{point.generation.name}: its keys are unknown: {error}"
-    samples = keys[:: max(1, len(keys) // SAMPLES)][:SAMPLES]
-    such_as = f", such as {', '.join(map(quoted, samples))}" if keys else ""
-    count = "1 key" if len(keys) == 1 else f"{len(keys)} keys"
-    return f"{point.generation.name}: {count} at {point}{such_as}"
+        return error
+
+
+def _count(keys: Sequence[bytes]) -> str:
+    return "1 key" if len(keys) == 1 else f"{len(keys)} keys"
 
 
 def _next_steps(path: str, result: Restored) -> Iterator[str]:

@@ -47,6 +47,10 @@ _HINTS = {
     Reason.EXPIRED: "To restore the skipped keys without a lease, pass --drop-leases.",
     Reason.LEASED: "If these keys are not locks, pass --leased-keys to restore them.",
 }
+_LITTLE_ROOM = (
+    "Warning: room is short, so the history may be compacted for these writes. If other keys need"
+    " undoing too, first raise the quota (`eskerctl quota`), or use a prefix that covers them all."
+)
 
 
 class Scope(NamedTuple):
@@ -104,6 +108,8 @@ def undo(
     work = list(batches(plan.changes, max_txn_ops))
     for line in _preview(plan, scope, revision, len(work), None if dry_run else KEYS_SHOWN):
         _say(line)
+    if len(work) > 1 and not everything and planner.may_fill_quota(plan):
+        _say(_LITTLE_ROOM)
     writer, before = Writer(client, cache(_warn_of_split)), None
     command = ["eskerctl", *connection_flags(), "undo", *scope.arguments]
     flags = ["--drop-leases"] if drop_leases else []

@@ -348,6 +348,25 @@ def test_an_old_generation_keeps_its_last_state(backup: Backup) -> None:
     assert backup.restored(60) == backup.state(60)
 
 
+def test_a_generation_that_another_one_continues_expires(backup: Backup) -> None:
+    backup.fill()
+    other = Backup(backup.path, start=2)
+    other.add_snapshot(50), other.add_changes(50, 70), other.add_snapshot(70)
+    assert spans_after_retention(other, 10_000) == [(70, 70)]
+
+
+def test_two_generations_before_one_gap_do_not_expire_each_other(backup: Backup) -> None:
+    backup.fill(), Backup(backup.path, start=2).fill()
+    (later := Backup(backup.path, start=1000)).add_snapshot(100)
+    assert (40, 60) in spans_after_retention(later, 10_000)
+
+
+def test_candidates_are_told_apart_by_their_keys(backup: Backup, capsys) -> None:
+    backup.fill(), Backup(backup.path, start=1000, epoch=1).add_snapshot(7)
+    assert restore(backup)[0] == 1
+    assert capsys.readouterr().err.count('; only here: 1 key, such as "1"') == 1
+
+
 def test_a_generation_without_a_snapshot_expires(backup: Backup) -> None:
     backup.add_changes(1, 10)
     (later := Backup(backup.path, start=1000)).add_snapshot(100)
