@@ -8,10 +8,13 @@ end of the backup must be in the backup.
 Keys that are missing may have been deleted, but a cluster that was started from an old copy looks
 the same. Such a cluster has restarted, and lacks all of the backup's last writes. That, or a large
 loss, begins a new epoch. Neither is proof, so retention keeps the state before every gap.
+
+A rollback that passes all of this is caught by the next snapshot, which must equal the backup.
 """
 
 from __future__ import annotations
 
+import hashlib
 import shlex
 from collections.abc import Iterable
 from contextlib import suppress
@@ -20,7 +23,8 @@ from typing import NamedTuple
 from esker.backup.catalog import Catalog, Point, latest_restorable
 from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import epoch_of
-from esker.backup.rebuild import KUBERNETES_BUMP, open_history
+from esker.backup.rebuild import KUBERNETES_BUMP, open_history, snapshot_changes
+from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, Compacted, Error, KeyValue
 from esker.client.codec import decode
 from esker.client.probes import start_time
@@ -34,6 +38,9 @@ do not count.
 LOST_SHARE_ALONE = 0.75
 START_TIME_ERROR_SECONDS = 1.0
 """A process derives its start time from the boot time, which is rounded down."""
+
+Digests = dict[bytes, bytes]
+"""A digest of each live key's value, revisions, version and lease."""
 
 
 class _Version(NamedTuple):
@@ -75,6 +82,35 @@ def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: b
         return _compare(known, point, member, point.revision, restarted=restarted)
     except Compacted:
         return _compare(known, point, member, 0, restarted=restarted)
+
+
+def compare_with_snapshot(catalog: Catalog, point: Point, snapshot: BboltFile) -> set[bytes]:
+    """Return the keys in which `point` differs from a snapshot at the same revision.
+
+    Raises BackupError, DamagedFile and OSError.
+    """
+    with open_history(catalog, point) as history:
+        replayed = live_digests(history.rows())
+    return different_keys(replayed, live_digests(snapshot_changes(snapshot)))
+
+
+def live_digests(rows: Iterable[tuple[bytes, bytes, bytes]]) -> Digests:
+    """`rows` are (row key, key, message) in revision order."""
+    found: Digests = {}
+    for position, key, message in rows:
+        if is_tombstone(position):
+            found.pop(key, None)
+        else:
+            found[key] = digest(message)
+    return found
+
+
+def digest(message: bytes) -> bytes:
+    return hashlib.sha256(message).digest()[:12]
+
+
+def different_keys(one: Digests, other: Digests) -> set[bytes]:
+    return {key for key, _ in one.items() ^ other.items()}
 
 
 def may_have_restarted(client: BlockingClient, since: float) -> bool:

@@ -13,10 +13,10 @@ import tempfile
 import time
 from typing import NoReturn
 
-from esker.backup.catalog import Generation, Span
-from esker.backup.continuity import advise_deletion, describe_epochs
+from esker.backup.catalog import Catalog, Generation, Point, Span
+from esker.backup.continuity import advise_deletion, compare_with_snapshot, describe_epochs
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError
+from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import (
     SNAPSHOTS,
     Auth,
@@ -31,6 +31,7 @@ from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.client import BlockingClient, Error, rpcs
+from esker.objects.quoting import quoted
 from esker.snapshots.download import PROBE_SECONDS, choose_endpoint, download_to
 from esker.snapshots.errors import SnapshotError
 
@@ -78,7 +79,10 @@ class Keeper:
         while True:
             time.sleep(POLL_SECONDS)
             source = self._status.source
-            if source is None or source.generation == self._status.damaged:
+            if source is None or source.generation in (
+                self._status.damaged,
+                self._status.contradicted,
+            ):
                 continue
             if (source.generation, source.auth) == checked and time.monotonic() < next_check:
                 continue
@@ -164,16 +168,46 @@ class Keeper:
         with tempfile.TemporaryFile() as file:
             now = time.time()
             download_to(self._client.at(self._choose_member(source)), file)
-            # If the watch has outlived the download, the cluster was not restored in between.
-            rounds, deadline = self._status.rounds, time.monotonic() + WATCH_SECONDS
-            while self._status.rounds == rounds and time.monotonic() < deadline:
-                time.sleep(POLL_SECONDS)
-            if self._status.rounds == rounds or self._status.source is not source:
-                raise BackupError(f"the watch on {source.endpoint} was interrupted meanwhile")
             snapshot = BboltFile(FileBytes(file))
             revision, auth = snapshot_revisions(snapshot)[1], snapshot_auth(snapshot)
+            self._wait_for_watch(source, revision)
+            self._check_follows(source, snapshot, revision)
             return store_snapshot(
                 self._destination, source.generation, file, revision, now, auth=auth
+            )
+
+    def _wait_for_watch(self, source: Source, revision: int) -> None:
+        """If the watch outlives the download, the cluster was not restored in between."""
+        rounds, deadline = self._status.rounds, time.monotonic() + WATCH_SECONDS
+        while self._status.source is source:
+            if self._status.rounds > rounds and source.stored >= revision:
+                return
+            if time.monotonic() > deadline:
+                raise BackupError(f"the changes up to revision {revision} have not been stored")
+            time.sleep(POLL_SECONDS)
+        raise BackupError(f"the watch on {source.endpoint} was interrupted meanwhile")
+
+    def _check_follows(self, source: Source, snapshot: BboltFile, revision: int) -> None:
+        """Raise BackupError and end the epoch if the snapshot differs from the backup.
+
+        It would make the earlier files expire, and they may have keys that the cluster has lost.
+        """
+        generation = Generation.read(self._destination, source.generation)
+        if generation.plan(revision) is None:
+            return
+        catalog = Catalog(self._destination, [generation], [generation])
+        try:
+            keys = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
+        except DestinationError:
+            raise
+        except BackupError as error:
+            log.warning("the new snapshot cannot be compared with the backup: %s", error)
+            return
+        if keys:
+            self._status.contradicted = source.generation
+            raise BackupError(
+                f"at revision {revision}, {len(keys)} keys differ from the backup, such as"
+                f" {quoted(min(keys))}"
             )
 
     def _choose_member(self, source: Source) -> str:

@@ -68,6 +68,14 @@ def snapshot_auth(snapshot: BboltFile) -> Auth:
     return Auth.stored_in(_rows(snapshot, b"auth"))
 
 
+def snapshot_changes(snapshot: BboltFile) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield (row key, key, message) in revision order. Raises DamagedFile."""
+    for position, message in _rows(snapshot, b"key"):
+        # `etcdutl snapshot restore --bump-revision` leaves a row without a key.
+        if key := _KeyValue.FromString(message).key:
+            yield position, key, message
+
+
 def _rows(snapshot: BboltFile, bucket: bytes) -> Iterator[Row]:
     return chain.from_iterable(leaf.rows for leaf in snapshot.leaves(bucket))
 
@@ -205,10 +213,7 @@ class History:
 
     def rows(self) -> Iterator[tuple[bytes, bytes, bytes]]:
         """Yield every change as (row key, key, message), in revision order."""
-        for position, message in _rows(self._snapshot, b"key"):
-            # `etcdutl snapshot restore --bump-revision` leaves a row without a key.
-            if key := _KeyValue.FromString(message).key:
-                yield position, key, message
+        yield from snapshot_changes(self._snapshot)
         yield from self.tail.rows()
 
     def keys(self) -> list[bytes]:

@@ -7,11 +7,10 @@ changes must reproduce from the snapshot before it.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from esker.backup.auth import ROOT_ADVICE, AuthReader
@@ -23,7 +22,15 @@ from esker.backup.catalog import (
     latest_point,
     latest_restorable,
 )
-from esker.backup.continuity import advise_deletion, describe_epochs, describe_gap_after
+from esker.backup.continuity import (
+    Digests,
+    advise_deletion,
+    describe_epochs,
+    describe_gap_after,
+    different_keys,
+    digest,
+    live_digests,
+)
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile
 from esker.backup.files import Auth, File, fetch_changes, fetch_snapshot, unpack_changes
@@ -34,7 +41,6 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.record import decode_event, message_of
-from esker.mvcc.revision import is_tombstone
 from esker.node.api.messages import RangeRequest, ResponseHeader
 from esker.node.codec.protobuf import writer
 from esker.node.storage.bootstrap import Directories
@@ -48,9 +54,6 @@ OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"
 CATCH_UP_SECONDS = 10.0
 """A running backup has the cluster's revision within this time."""
 _READ_ATTEMPTS = 3
-
-Digests = dict[bytes, bytes]
-"""A digest of each live key's value, revisions, version and lease."""
 
 
 class Verdict(NamedTuple):
@@ -185,7 +188,7 @@ def _wait_for(catalog: Catalog, header: ResponseHeader, auth: Auth) -> Catalog:
 def _read_keys(client: BlockingClient, revision: int) -> Digests:
     encode = writer(KeyValue)
     pairs = client.range("", prefix=True, revision=revision)
-    return {pair.key: _digest(encode(pair)) for pair in pairs}
+    return {pair.key: digest(encode(pair)) for pair in pairs}
 
 
 def _by_age(catalog: Catalog, error: Error) -> Verdict:
@@ -290,7 +293,7 @@ def _restore(catalog: Catalog, point: Point, reporter: Reporter) -> tuple[Digest
             if not verdict.intact:
                 raise BackupError(f"a member would not start on {point}: {verdict.detail}")
         with read_file(os.path.join(directories.backend, GENERATION, "data.mdb")) as database:
-            keys = _digests(
+            keys = live_digests(
                 (position, decode_event(position, row).kv.key, message_of(position, row))
                 for position, row in database.rows(KEY)
             )
@@ -305,28 +308,14 @@ def _replay_to_snapshot(catalog: Catalog, generation: Generation, reporter: Repo
     sides = []
     for source in (earlier, generation):
         with open_history(catalog, Point(source, newest.last), reporter) as history:
-            sides.append(_digests(history.rows()))
+            sides.append(live_digests(history.rows()))
     return _compare("replay", sides[0], sides[1], f"the snapshot at revision {newest.last}")
-
-
-def _digests(rows: Iterable[tuple[bytes, bytes, bytes]]) -> Digests:
-    found: Digests = {}
-    for position, key, message in rows:
-        if is_tombstone(position):
-            found.pop(key, None)
-        else:
-            found[key] = _digest(message)
-    return found
-
-
-def _digest(message: bytes) -> bytes:
-    return hashlib.sha256(message).digest()[:12]
 
 
 def _compare(part: str, restored: Digests, expected: Digests, reference: str) -> Verdict:
     if restored == expected:
         return Verdict(part, OK, f"all {len(expected)} keys equal {reference}")
-    keys = {key for key, _ in restored.items() ^ expected.items()}
+    keys = different_keys(restored, expected)
     return Verdict(
         part, FAILED, f"{len(keys)} keys differ from {reference}, such as {quoted(min(keys))}"
     )

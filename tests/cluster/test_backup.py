@@ -332,6 +332,32 @@ def test_a_cluster_that_starts_from_an_old_copy(
         assert done.code == 1 and "choose one with --generation" in done.err
 
 
+@pytest.mark.parametrize("other_key", [b"other", b"lost"])
+def test_a_cluster_that_is_reverted_without_a_restart(
+    new_servers: NewServers, tmp_path: Path, other_key: bytes
+) -> None:
+    """As with a virtual machine. Its uptime, its term and the backup's last revision all fit."""
+    cluster, reverted = new_servers(ESKER, 1).start(), new_servers(ESKER, 1)
+    cluster[0].stop()
+    shutil.copytree(cluster[0].data_dir, reverted[0].data_dir, dirs_exist_ok=True)
+    reverted.start()[0].client.put(other_key, b"")
+    reverted[0].client.put(b"heartbeat", b"")
+    cluster.start()[0].client.put(b"lost", b"precious")
+    with new_backup(tmp_path, cluster, "--snapshot-interval=1s") as backup:
+        backup.wait_for(2)
+        backup.wait_for(cluster[0].client.put(b"heartbeat", b""))
+        wait_until("some snapshots", lambda: backup.log().count("saved") > 2)
+    snapshots = backup.log().count("saved")
+    with new_backup(tmp_path, reverted, "--snapshot-interval=1s", "--retention=1s") as backup:
+        wait_until("the retention", lambda: backup.log().count("saved") > snapshots + 3)
+
+    oldest = Catalog.read(backup.destination).generations[0].name
+    undo = "undo", "lost", "--to=3", "--backup", backup.destination, "--generation", oldest
+    ok(*undo, at=all_of(reverted), stdin="y\n")
+    assert ok("get", "lost", "--print-value-only", at=all_of(reverted)) == "precious\n"
+    assert "ERROR the cluster has gone backwards" in backup.log()
+
+
 @pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
 @pytest.mark.parametrize("restart", [False, True])
 def test_the_state_before_a_gap_outlives_the_retention(
