@@ -1,14 +1,24 @@
 # One esker member. BASE_IMAGE can be any Debian image with Python 3.11, venv and ca-certificates.
 ARG BASE_IMAGE=python:3.11-slim
 
+FROM ${BASE_IMAGE} AS wheel
+# Debian's own Python has its headers in a separate package.
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev \
+    $([ "$(command -v python3)" != /usr/bin/python3 ] || echo python3-dev)
+WORKDIR /usr/src/esker
+COPY pyproject.toml setup.py constraints.txt README.md LICENSE ./
+COPY build-backend build-backend
+COPY esker esker
+COPY raft raft
+COPY mvcc mvcc
+COPY node node
+RUN python3 -m venv /opt/build \
+    && ESKER_COMPILE=1 /opt/build/bin/pip wheel --no-deps --wheel-dir /wheel .
+
 FROM ${BASE_IMAGE} AS build
-COPY pyproject.toml setup.py constraints.txt README.md LICENSE /usr/src/esker/
-COPY esker /usr/src/esker/esker
-COPY raft /usr/src/esker/raft
-COPY mvcc /usr/src/esker/mvcc
-COPY node /usr/src/esker/node
+COPY --from=wheel /wheel /usr/src/esker/constraints.txt /wheel/
 RUN python3 -m venv /opt/esker \
-    && /opt/esker/bin/pip install --no-cache-dir -c /usr/src/esker/constraints.txt "/usr/src/esker[s3]" \
+    && /opt/esker/bin/pip install --no-cache-dir -c /wheel/constraints.txt "$(echo /wheel/*.whl)[s3]" \
     && /opt/esker/bin/pip uninstall --yes setuptools pip
 RUN groupadd --gid 2379 esker \
     && useradd --uid 2379 --gid esker --home-dir /var/lib/esker esker

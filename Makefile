@@ -8,7 +8,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --e
 SEEDS ?= 300
 MINUTES ?= 15
 
-.PHONY: help demo run check format test system compat deploy explore mutants coverage sim chaos soak bench site \
+.PHONY: help demo run check format test system compat deploy compiled explore mutants coverage sim chaos soak bench site \
 	dist eskerctl docker constraints clean
 
 help:
@@ -51,6 +51,10 @@ compat: $(READY) ## etcd, its tools and clients, Kubernetes, Patroni and upgrade
 deploy: $(READY) ## the console, Docker, Helm, systemd, packages and the commands in the docs
 	VENV=$(VENV) .ci/tier deploy
 
+compiled: $(READY) ## the compiled build: equal simulation traces, fuzzers, real processes
+	$(INSTALL) '.[fuzz]'
+	VENV=$(VENV) .ci/compiled
+
 explore: $(READY) ## simulation, Hypothesis, chaos and fuzzing on fresh seeds (MINUTES=15)
 	$(INSTALL) '.[fuzz]'
 	$(BIN)/python -m tests.explore --minutes $(MINUTES)
@@ -81,7 +85,7 @@ site: $(READY) ## build the documentation in build/site and check its links
 
 dist: $(READY) ## build the wheel and the sdist in build/dist, and check their metadata
 	rm -rf build/dist
-	$(BIN)/python -m build --outdir build/dist
+	ESKER_COMPILE=1 $(BIN)/python -m build --outdir build/dist
 	$(BIN)/twine check --strict build/dist/*
 
 eskerctl: $(READY) ## build build/eskerctl, a single executable that needs no Python

@@ -48,6 +48,12 @@ finish() {
     exit $((failed > 0))
 }
 
+enter_copy() {
+    mkdir "$SCRATCH/tree" &&
+        tar -c --exclude=./{.venv,build,data,'*.egg-info','.*_cache'} . | tar -xC "$SCRATCH/tree" &&
+        cd "$SCRATCH/tree" || return
+}
+
 # CPU-bound tests: one worker per core.
 run_pytest() { "$BIN/python" -m pytest -q -p no:cacheprovider "$@"; }
 
@@ -97,6 +103,8 @@ conda() {
     export PATH="$PATH:$prefix/bin"
 }
 
+install_compiler() { debian cc gcc libc6-dev && debian python3-config python3-dev; }
+
 install_etcd() { debian etcd etcd-server && debian etcdctl etcd-client; }
 
 # tests/unit/objects reads the descriptors that the program embeds until 1.34.
@@ -113,7 +121,7 @@ install_gate_tools() {
 
 # The C compiler builds the library that injects disk faults, and promtool checks the alerts.
 install_system_tools() {
-    debian cc gcc libc6-dev || return
+    install_compiler || return
     command -v promtool >/dev/null || ! can_install || install_promtool
 }
 
@@ -130,7 +138,7 @@ install_compat_tools() {
 
 # debootstrap builds the containers' base image.
 install_deploy_tools() {
-    install_etcd && install_kube_apiserver && conda helm kubernetes-helm &&
+    install_compiler && install_etcd && install_kube_apiserver && conda helm kubernetes-helm &&
         debian debootstrap debootstrap && debian chromedriver chromium chromium-driver &&
         debian systemd-analyze systemd
 }

@@ -22,6 +22,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from mypy_extensions import mypyc_attr
+
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError
 
@@ -33,8 +35,8 @@ class StoredRows(Protocol):
 
     def get(self, table: str, key: bytes) -> bytes | None: ...
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Return the rows that exist, by key."""
+    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Like `get`, for each key."""
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
         """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
@@ -61,6 +63,7 @@ class Batch:
         self.opened_at: float | None = None
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Overlay:
     """The base class of every backend, which buffers writes and serves reads. Subclasses decide
     when to close a batch, and store it.
@@ -157,12 +160,10 @@ class Overlay:
         return self._rows.get(table, key)
 
     def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        changed: dict[bytes, bytes | None] = {}
+        found = self._rows.get_many(table, keys)
         for rows in self._changes(table):
-            changed.update((key, rows[key]) for key in filter(rows.__contains__, keys))
-        missing = [key for key in keys if key not in changed] if changed else keys
-        stored = self._rows.get_many(table, missing) if missing else {}
-        return list(map((stored | changed if changed else stored).get, keys))
+            found = list(map(rows.get, keys, found))
+        return found
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
         """Return a range of rows with all batches applied.

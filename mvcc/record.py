@@ -16,31 +16,25 @@ The backend adds a checksum to every row, so the decoders here only reject what 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.mvcc.revision import decode_row_key, is_tombstone
+from esker.mvcc.row_loops import join_kvs, varint
 
-_HEAD = struct.Struct(">qqqBIBB")
-HEAD_BYTES = _HEAD.size
-unpack_head = _HEAD.unpack_from
+_HEAD: Final = struct.Struct(">qqqBIBB")
+HEAD_BYTES: Final = _HEAD.size
+unpack_head: Final[Callable[[bytes], tuple[int, int, int, int, int, int, int]]] = _HEAD.unpack_from
 """Return the fields of a put's header unchecked, for loops that cannot afford `decode_head`."""
 
-_CACHED_MAX = 4096
+_CACHED_MAX: Final = 4096
 
 
-def _varint(number: int) -> bytes:
-    """Encode a protobuf int64."""
-    number &= (1 << 64) - 1
-    encoded = bytearray()
-    while number > 127:
-        encoded.append(number & 127 | 128)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
-
-
+@mypyc_attr(native_class=False)
 class _Varints(dict[int, bytes]):
     """A cache: number -> `tag` and varint. Encoding a put's numbers afresh would add 5% to its
     cost, and most of them recur.
@@ -52,15 +46,14 @@ class _Varints(dict[int, bytes]):
     def __missing__(self, number: int) -> bytes:
         if len(self) >= _CACHED_MAX:
             self.clear()
-        self[number] = encoded = self._tag + _varint(number)
+        self[number] = encoded = self._tag + varint(number)
         return encoded
 
 
 _KEY, _VERSION, _VALUE, _LEASE, _BARE = map(_Varints, (b"\x0a", b"\x20", b"\x2a", b"\x30", b""))
-_KVS = _Varints(b"\x12")
 # Revisions do not recur, but what remains without their low seven bits does.
-_CREATE_LOW = [bytes([0x10, low | 128]) for low in range(128)]
-_MOD_LOW = [bytes([0x18, low | 128]) for low in range(128)]
+_CREATE_LOW: Final = [bytes([0x10, low | 128]) for low in range(128)]
+_MOD_LOW: Final = [bytes([0x18, low | 128]) for low in range(128)]
 
 
 def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
@@ -130,26 +123,20 @@ def decode_put(mod_revision: int, row: bytes) -> KeyValue:
 
 
 def decode_puts(mod_revisions: Sequence[int], rows: Sequence[bytes]) -> Iterator[KeyValue]:
-    """Decode many puts that have passed `check_puts`. `decode_put` is inlined for speed."""
+    """Decode many puts of at least HEAD_BYTES each. `decode_put` is inlined for speed."""
     for main, row in zip(mod_revisions, rows, strict=True):
         created, version, lease, start, end, gap, tail = unpack_head(row)
         value = row[end + gap : -tail or None]
         yield KeyValue(row[start:end], value, created, main, version, lease)
 
 
-def check_puts(rows: Sequence[bytes]) -> None:
-    """Raise CorruptionError if a row is too short to be a put."""
-    if rows and min(map(len, rows)) < HEAD_BYTES:
-        raise _invalid("put", min(rows, key=len))
-
-
-def join_puts(rows: Sequence[bytes]) -> bytes:
+def join_puts(rows: list[bytes]) -> bytes:
     """Return the messages in these puts as the field `kvs` of a RangeResponse.
 
     >>> join_puts([encode_put(b"k", b"v", 2, 3, 1, 0)]).hex(" ")
     '12 0c 0a 01 6b 10 02 18 03 20 01 2a 01 76'
     """
-    return b"".join([_KVS[len(row) - HEAD_BYTES] + row[HEAD_BYTES:] for row in rows])
+    return join_kvs(rows, HEAD_BYTES)
 
 
 def _invalid(kind: str, row: bytes) -> CorruptionError:

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator
 from itertools import chain, islice
+from typing import Final
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.key_index import KeyIndex
@@ -24,9 +25,9 @@ from esker.mvcc.record import HEAD_BYTES, decode_head, decode_tombstone, unpack_
 from esker.mvcc.revision import ROW_KEY_BYTES, decode_row_key, is_tombstone, unpack_row_key
 from esker.mvcc.tree_index import TreeIndex
 
-FINISH_KEYS = 5000
+FINISH_KEYS: Final = 5000
 """Keys per step of `finish` (about 5 ms), so that a member installing a snapshot keeps serving."""
-_SAMPLES_PER_RUN = 100
+_SAMPLES_PER_RUN: Final = 100
 
 
 class IndexRestore:
@@ -41,7 +42,7 @@ class IndexRestore:
         self.leases: dict[bytes, int] = {}
         self._earlier: dict[bytes, bytearray] = {}
 
-    def add(self, rows: Sequence[Row]) -> None:
+    def add(self, rows: list[Row]) -> None:
         """Add the next rows. Raises CorruptionError if one contradicts the rows before it."""
         entries, leases, tombstones = self.index.entries, self.leases, self.index.tombstones
         row_keys: list[bytes] = []
@@ -54,7 +55,7 @@ class IndexRestore:
                     entry = entries.get(key)
                     if entry is None:
                         main, mark, sub = unpack_row_key(row_key)
-                        valid = mark == b"_" and main >= 0 and sub >= 0 and created
+                        valid = mark == b"_" and main >= 0 and sub >= 0 and created != 0
                         if valid and HEAD_BYTES <= start <= end <= len(row) - gap - tail:
                             entries[key] = KeyIndex(key, main, sub, created, version)
                             if tombstones.stored:
@@ -146,7 +147,7 @@ def merge_runs(runs: list[list[bytes]], step_keys: int) -> Generator[None, None,
     sorts them in one call. `heapq.merge` would run Python code for every key.
     """
     stride = max(1, step_keys // _SAMPLES_PER_RUN)
-    samples = sorted(chain.from_iterable(run[stride - 1 :: stride] for run in runs))
+    samples = sorted(key for run in runs for key in run[stride - 1 :: stride])
     merged: list[bytes] = []
     for splitter in samples[step_keys // stride :: step_keys // stride]:
         bucket: list[bytes] = []

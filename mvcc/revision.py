@@ -11,17 +11,17 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from esker.mvcc.errors import CorruptionError
 
-ROW_KEY_BYTES = 17
-TOMBSTONE_MARK = b"t"
+ROW_KEY_BYTES: Final = 17
+TOMBSTONE_MARK: Final = b"t"
 
-_ROW_KEY = struct.Struct(">qcq")
-_MAIN = struct.Struct(">q")
-unpack_row_key = _ROW_KEY.unpack
+_ROW_KEY: Final = struct.Struct(">qcq")
+_MAIN: Final = struct.Struct(">q")
+unpack_row_key: Final[Callable[[bytes], tuple[int, bytes, int]]] = _ROW_KEY.unpack_from
 """Return a put's (main, mark, sub) unchecked, for loops that cannot afford `decode_row_key`."""
 
 
@@ -43,12 +43,6 @@ def row_key(main: int, sub: int) -> bytes:
     '00000000000000055f0000000000000001'
     """
     return _ROW_KEY.pack(main, b"_", sub)
-
-
-def row_keys(revisions: Iterable[tuple[int, int]]) -> list[bytes]:
-    """Return the `row_key` of each revision."""
-    pack = _ROW_KEY.pack
-    return [pack(main, b"_", sub) for main, sub in revisions]
 
 
 def tombstone_key(main: int, sub: int) -> bytes:
@@ -89,7 +83,7 @@ def first_row_key(main: int) -> bytes:
     return _MAIN.pack(main)
 
 
-def last_gap(before: Revision, keys: Iterable[bytes]) -> int:
+def last_gap(before: Revision, keys: list[bytes]) -> int:
     """Return the last revision in which a row does not follow the one `before` it, or 0.
 
     `keys` are valid row keys. Without a gap, each is the next change of the same transaction or
@@ -101,8 +95,10 @@ def last_gap(before: Revision, keys: Iterable[bytes]) -> int:
     7
     """
     gap, (last_main, last_sub) = 0, before
-    for main, _, sub in map(_ROW_KEY.unpack_from, keys):
-        if (main, sub) != ((last_main, last_sub + 1) if sub else (last_main + 1, 0)):
+    for key in keys:
+        main, _, sub = unpack_row_key(key)
+        follows = (main == last_main and sub == last_sub + 1) if sub else main == last_main + 1
+        if not follows:
             gap = main
         last_main, last_sub = main, sub
     return gap

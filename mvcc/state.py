@@ -6,25 +6,25 @@ It is separate from `Store` so that transactions and compactions need not import
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from typing import cast
+from collections.abc import Callable, Iterator
+from typing import Final, cast
 
 from esker.mvcc import steps
 from esker.mvcc.backend import KEY, Backend
-from esker.mvcc.errors import CorruptionError
 from esker.mvcc.hash_kv import HashKV
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.pairs import StoredPairs, bytes_of
-from esker.mvcc.record import check_puts, decode_put
-from esker.mvcc.revision import row_key, row_keys
+from esker.mvcc.record import HEAD_BYTES, decode_put
+from esker.mvcc.revision import row_key
+from esker.mvcc.row_loops import row_keys
 from esker.mvcc.tree_index import Span, TreeIndex
 
-FIRST_REV = 1
+FIRST_REV: Final = 1
 """The revision of an empty store. Its first write gets revision 2."""
-NEVER_COMPACTED = -1
-FIRST_ROWS = 10
+NEVER_COMPACTED: Final = -1
+FIRST_ROWS: Final = 10
 """Rows in the first read of a range, before their size is known. A row can be 1.5 MiB."""
-COMPACTION_HASHES_MAX = 10
+COMPACTION_HASHES_MAX: Final = 10
 
 
 class Counts:
@@ -94,29 +94,30 @@ class StoreState:
 
     def read(self, revision: tuple[int, int]) -> KeyValue:
         """Return the pair written at a revision, which must come from the index."""
-        main, sub = revision
-        row = self.backend.get(KEY, row_key(main, sub))
-        if row is None:
-            raise self.backend.damaged(f"no row for revision {main}.{sub}")
-        try:
-            return decode_put(main, row)
-        except CorruptionError as error:
-            raise self.backend.damaged(error.reason) from None
+        return decode_put(revision[0], self.read_row(revision))
 
-    def read_many(self, revisions: Sequence[tuple[int, int]]) -> StoredPairs:
+    def read_row(self, revision: tuple[int, int]) -> bytes:
+        """Like `read`, but return the put record."""
+        main, sub = revision
+        return self._checked(self.backend.get(KEY, row_key(main, sub)), main, sub)
+
+    def read_many(self, revisions: list[tuple[int, int]]) -> StoredPairs:
         """Return the pairs written at these revisions, in the same order."""
         found = self.backend.get_many(KEY, row_keys(revisions))
-        if not all(found) and None in found:
-            main, sub = revisions[found.index(None)]
-            raise self.backend.damaged(f"no row for revision {main}.{sub}")
         rows = cast("list[bytes]", found)
-        try:
-            check_puts(rows)
-        except CorruptionError as error:
-            raise self.backend.damaged(error.reason) from None
+        if not all(found) or min(map(len, rows), default=HEAD_BYTES) < HEAD_BYTES:
+            for row, (main, sub) in zip(found, revisions, strict=True):
+                self._checked(row, main, sub)
         return StoredPairs([main for main, _ in revisions], rows)
 
-    def read_parts(self, revisions: Sequence[tuple[int, int]]) -> Iterator[StoredPairs]:
+    def _checked(self, row: bytes | None, main: int, sub: int) -> bytes:
+        if row is None:
+            raise self.backend.damaged(f"no row for revision {main}.{sub}")
+        if len(row) < HEAD_BYTES:
+            raise self.backend.damaged(f"invalid put record at {main}.{sub}: {len(row)} bytes")
+        return row
+
+    def read_parts(self, revisions: list[tuple[int, int]]) -> Iterator[StoredPairs]:
         """Like `read_many`, but yield the pairs in chunks of about one slice."""
         start, count = 0, min(FIRST_ROWS, steps.keys_in_slice())
         while start < len(revisions):

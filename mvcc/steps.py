@@ -19,9 +19,7 @@ request and the data, so slicing is deterministic.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Generic, TypeVar
-
-import msgspec
+from typing import Final, Generic, TypeVar
 
 T = TypeVar("T")
 
@@ -32,15 +30,18 @@ That is about 1000 small keys (2 to 5 ms) or a few large values (less). With a 1
 timeout, a leader can serve many such requests concurrently and still send its heartbeats.
 """
 
-PAIR_BYTES = 256
+PAIR_BYTES: Final = 256
 """The cost of a pair excluding its key and value: the Python objects."""
 
 
-class Work(msgspec.Struct, frozen=True, gc=False):
+class Work:
     """Bytes of work since the last step. `kept` is the part retained in memory for the result."""
 
-    done: int
-    kept: int = 0
+    __slots__ = ("done", "kept")
+
+    def __init__(self, done: int, kept: int = 0) -> None:
+        self.done = done
+        self.kept = kept
 
 
 Steps = Generator[Work, None, T]

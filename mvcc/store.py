@@ -6,7 +6,7 @@ The index is in memory and the rows are in the backend (see backend.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from esker.mvcc.backend import KEY, META, Backend, ReadSnapshot
 from esker.mvcc.compaction import Compaction
@@ -32,9 +32,9 @@ from esker.mvcc.schema import (
 from esker.mvcc.state import FIRST_REV, NEVER_COMPACTED, StoreState
 from esker.mvcc.txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
 
-RESTORE_ROWS = 1000
+RESTORE_ROWS: Final = 1000
 """Rows per step of restore() (about 2 ms), so that a member installing a snapshot keeps serving."""
-_ROWS_END = b"\xff"
+_ROWS_END: Final = b"\xff"
 
 
 class StoreStatus(NamedTuple):
@@ -210,10 +210,13 @@ class Store(StoreState):
         at = self.check_revision(revision)
         compacted, current = self.compact_rev, self.current_rev
         compacting = _meta(snapshot, FINISHED_COMPACTED_REV) < compacted
-        return (
-            None if crc is None else HashKV(crc, at, compacted, current)
-            for crc in hash_rows(snapshot, at, compacted, compacting=compacting)
-        )
+        crcs = hash_rows(snapshot, at, compacted, compacting=compacting)
+
+        def results() -> Iterator[HashKV | None]:
+            for crc in crcs:
+                yield None if crc is None else HashKV(crc, at, compacted, current)
+
+        return results()
 
     # Restoring
 

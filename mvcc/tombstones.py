@@ -14,8 +14,10 @@ its database would always be above the quota. The number of keys tells the two a
 
 from __future__ import annotations
 
-_PAGE_BYTES = 4080
-_ROW_BYTES = 36
+from typing import Final
+
+_PAGE_BYTES: Final = 4080
+_ROW_BYTES: Final = 36
 """What a tombstone takes besides its key, including its share of the branch pages."""
 
 

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice
+from typing import Final
 
 from sortedcontainers import SortedList
 
@@ -22,11 +23,11 @@ from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.revision import ROW_KEY_BYTES, is_tombstone
 from esker.mvcc.tombstones import Tombstones
 
-_INT64 = struct.Struct(">q")
-_WIDTH = _INT64.size
+_INT64: Final = struct.Struct(">q")
+_WIDTH: Final = _INT64.size
 
-_UNBOUNDED = b"\x00"
-_REVISION_MAX = 2**63 - 1
+_UNBOUNDED: Final = b"\x00"
+_REVISION_MAX: Final = 2**63 - 1
 
 
 class Span:

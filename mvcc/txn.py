@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import chain, groupby, islice
-from typing import Any, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -37,13 +37,13 @@ from esker.mvcc.state import StoreState
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
 from esker.mvcc.tree_index import Span
 
-SORT_KEYS = 5000
+SORT_KEYS: Final = 5000
 """Keys sorted per step (about 2 ms). Longer lists are sorted in runs and then merged."""
-BACKWARDS_KEYS_MAX = 1000
+BACKWARDS_KEYS_MAX: Final = 1000
 """A descending read with at most this limit scans from the end of the range."""
-ALL_KEYS = 1 << 63
+ALL_KEYS: Final = 1 << 63
 
-DEFAULT_OPTIONS = RangeOptions()
+DEFAULT_OPTIONS: Final = RangeOptions()
 
 _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
     SortTarget.VERSION: lambda kv: kv.version,
@@ -229,14 +229,13 @@ class ReadTxn:
         entry = self._store.index.entries.get(key)
         found = None if entry is None else entry.at(revision)
         if found is None:
-            return RangeResult([], 0, False, self.revision)
+            return RangeResult(StoredPairs([], []), 0, False, self.revision)
         if options.count_only:
             return RangeResult([], 1, False, self.revision)
-        kvs = [self._store.read(found)]
-        if options != DEFAULT_OPTIONS:
-            kvs = _filter(kvs, options)
-            if options.keys_only:
-                kvs = [replace(kv, value=b"") for kv in kvs]
+        stored = StoredPairs([found[0]], [self._store.read_row(found)])
+        if options.keys_only:
+            stored = stored.without_values()
+        kvs = _filter(list(stored), options) if has_filters(options) else stored
         return RangeResult(kvs, 1, False, self.revision)
 
 
@@ -324,7 +323,8 @@ class WriteTxn(ReadTxn):
 
     def changed_keys(self) -> Iterator[bytes]:
         """Return just the keys of `changes`, which is much faster."""
-        return (fields[0] for fields in self._changes)
+        for fields in self._changes:
+            yield fields[0]
 
     def end(self) -> int:
         """End the transaction and return the store's revision, one higher if anything changed."""

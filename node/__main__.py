@@ -23,6 +23,7 @@ from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.runtime import logs
+from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
 from esker.node.runtime.systemd import notify_ready
@@ -39,6 +40,7 @@ _MEMORY = "_ESKER_MEMORY"
 _VERSIONS = f"""\
 etcd Version: {API_VERSION}
 esker Version: {VERSION}
+esker Build: {build_name()}
 This is esker, not etcd. It implements the API of the etcd version above."""
 """Scripts that were written for etcd parse the first line, and expect nothing else in it."""
 

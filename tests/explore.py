@@ -60,7 +60,8 @@ def chaos(seed: int) -> str:
 
 
 def fuzzer(seed: int) -> str:
-    return f"python -m tests.fuzz.http2 -seed={seed} -runs=30000 -artifact_prefix={REPORTS}/"
+    target = "protobuf" if seed % 2 else "http2"
+    return f"python -m tests.fuzz.{target} -seed={seed} -runs=30000 -artifact_prefix={REPORTS}/"
 
 
 def etcd(seed: int) -> str:

@@ -51,9 +51,8 @@ class MemoryRows:
         row: bytes | None = self.tables[table].get(key)
         return row
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        rows = self.tables[table]
-        return {key: rows[key] for key in keys if key in rows}
+    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        return list(map(self.tables[table].get, keys))
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
         rows = self.tables[table]

@@ -34,18 +34,35 @@ jobs:
       # As root, the script installs the system packages it needs, and tests can mount small disks.
       - run: sudo env "PATH=$PATH" .ci/run
 
+  wheels:
+    name: Wheels (${{ matrix.runner }})
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: pipx run 'cibuildwheel>=3.2,<4' --output-dir build/wheels
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels-${{ matrix.runner }}
+          path: build/wheels
+
   tier:
     name: ${{ matrix.tier }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
         # Fresh seeds fail for bugs that a change has not caused, so they stay out of pull requests.
         tier: >-
           ${{ fromJSON(github.event_name == 'pull_request'
-          && '["system", "compat", "deploy"]'
-          || '["system", "compat", "deploy", "explore", "mutants"]') }}
+          && '["system", "compat", "deploy", "compiled"]'
+          || '["system", "compat", "deploy", "compiled", "explore", "mutants"]') }}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -27,6 +27,9 @@ from esker.node.space.advice import (
 PREFIX_FULL_FRACTION = 0.8
 LAG_MAX = 1000
 SLOW_FSYNC_SECONDS = 0.1
+BUSY_CORES = 0.5
+BUSY_SECONDS_MIN = 2.0
+"""In a shorter time, the work that `doctor` causes could make a member look busy."""
 QUOTA_MAX = 8 << 30
 """etcd's recommended maximum. Above it, a member takes minutes to start."""
 
@@ -59,6 +62,7 @@ class Check(Enum):
     COMPACTION_OFF = "compaction-off"
     LARGE_QUOTA = "large-quota"
     SLOW_DISK = "slow-disk"
+    NOT_COMPILED = "not-compiled"
     CERTIFICATE = "certificate"
 
 
@@ -109,6 +113,7 @@ def examine(
         *_history(running),
         *_replicas(running),
         *_slow_disks(samples),
+        *_not_compiled(samples),
         *_certificates(now, own_certificates, unix_time),
     ]
     return sorted(problems, key=lambda problem: problem.severity.value)
@@ -430,6 +435,26 @@ def _slow_disks(samples: Samples) -> Iterator[Problem]:
             "Every write waits for an fsync. Put the WAL on a faster disk (--wal-dir), or move"
             " other workloads off this one.",
             _endpoints(member for _, _, member in slow),
+        )
+
+
+def _not_compiled(samples: Samples) -> Iterator[Problem]:
+    busy = {}
+    for before, now in samples:
+        seconds = now.sampled - before.sampled
+        if before.is_interpreted and now.is_interpreted and seconds >= BUSY_SECONDS_MIN:
+            cores = (now.cpu_seconds - before.cpu_seconds) / seconds
+            if cores > BUSY_CORES:
+                busy[now.endpoint] = cores
+    if busy:
+        yield Problem(
+            Check.NOT_COMPILED,
+            Severity.ADVICE,
+            f"esker uses {max(busy.values()):.0%} of a core, and is not compiled.",
+            "The compiled build needs about a third less CPU. Use the image, or run"
+            " `ESKER_COMPILE=1 pip install .` in esker's source, with the member's pip. Then"
+            " restart one member at a time.",
+            list(busy),
         )
 
 

@@ -29,7 +29,8 @@ class MemberFacts(NamedTuple):
     - `hash`: covers `compact_revision` to `hash_revision`. `compact_revision` is None if the hash
       is unavailable.
     - `quota`: 0 if disabled or unknown.
-    - `keys`, `puts`, `fsyncs`, `prefix_limits`: from /metrics; 0 or empty if unknown.
+    - `keys`, `puts`, `fsyncs`, `prefix_limits`, `cpu_seconds`, `is_interpreted`: from /metrics; 0
+      or empty if unknown.
     - `auto_compaction`: None if unknown. etcd does not report it.
     - `compacts_by_space`: the member compacts whenever history takes too much of the quota.
     - `reclaimable`: the part of `in_use` that such a member compacts as soon as it needs the room.
@@ -59,6 +60,8 @@ class MemberFacts(NamedTuple):
     puts: int = 0
     fsyncs: Buckets = MappingProxyType({})
     prefix_limits: tuple[PrefixLimit, ...] = ()
+    cpu_seconds: float = 0.0
+    is_interpreted: bool = False
     alarms: tuple[str, ...] = ()
     auto_compaction: bool | None = None
     compacts_by_space: bool = False

@@ -220,6 +220,8 @@ def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
         quota=reported_quota(facts.quota, page),
         keys=int(series("etcd_debugging_mvcc_keys_total").get("", 0)),
         puts=int(series("etcd_mvcc_put_total").get("", 0)),
+        cpu_seconds=series("process_cpu_seconds_total").get("", 0.0),
+        is_interpreted="interpreted" in series("esker_build"),
         fsyncs={float(bound): count for bound, count in fsyncs.items()},
         prefix_limits=tuple(
             PrefixLimit(prefix, unit, int(usage[prefix]), int(limit))

@@ -9,14 +9,17 @@ table, and every transaction rewrites it.
 
 Later formats must keep the manifest's place, checksum and first four bytes, so that this release
 can tell them from damage.
+
+Do not compile this module: the writer thread runs its loops over whole batches, and compiled loops
+do not hand over the GIL.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 import lmdb
 import msgspec
@@ -25,14 +28,13 @@ from google_crc32c import value as crc32c
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError, NewerFormat
 from esker.mvcc.overlay import Row
+from esker.mvcc.row_loops import INTACT, all_intact, sum_checksums
 
 FORMAT = 2
 """The version of the file format."""
 MANIFEST = "manifest"
 MANIFEST_KEY = b"manifest"
-CHECKSUM_BYTES = 4
-INTACT = 0x48674BC7
-"""The CRC-32C of any bytes that end in their own CRC-32C."""
+CHECKSUM_BYTES: Final = 4
 ONE_ROW = 1 << 64
 """A tally is one integer: each row adds this, plus its checksum."""
 
@@ -79,23 +81,26 @@ def unseal(table: str, key: bytes, stored: bytes) -> bytes:
     return stored[:-CHECKSUM_BYTES]
 
 
-def unseal_all(table: str, rows: Sequence[Row]) -> list[Row]:
+def unseal_all(table: str, rows: list[Row]) -> list[Row]:
     """Like `unseal`, for many rows."""
-    intact = [(key, stored[:-4]) for key, stored in rows if crc32c(key + stored) == INTACT]
-    if len(intact) < len(rows):
+    check_all(table, rows)
+    return [(key, stored[:-CHECKSUM_BYTES]) for key, stored in rows]
+
+
+def check_all(table: str, rows: list[Row]) -> None:
+    """Raise CorruptionError if a stored row does not match its checksum."""
+    if not all_intact(rows):
         for row in rows:
             unseal(table, *row)
-    return intact
 
 
 def mismatch(table: str, key: bytes) -> CorruptionError:
     return CorruptionError(f"row {key[:32].hex()} of table {table!r} does not match its checksum")
 
 
-def tally(rows: Sequence[Row]) -> int:
+def tally(rows: list[Row]) -> int:
     """Return what these stored rows add to their table's tally."""
-    checksums = b"".join([stored[-4:] for _, stored in rows])
-    return len(rows) * ONE_ROW + int(sum(struct.unpack(f"<{len(rows)}I", checksums)))
+    return len(rows) * ONE_ROW + sum_checksums(rows)
 
 
 def check_tally(table: str, found: int, committed: int) -> None:
@@ -177,7 +182,7 @@ class Transaction:
         with txn.cursor(db) as cursor:
             if table != KEY:
                 removed = cursor.getmulti([key for key, _ in added])
-                unseal_all(table, removed)
+                check_all(table, removed)
             # Use a single call: with one per row, the two threads would trade the GIL every time.
             _, count = cursor.putmulti(added, append=table == KEY)
         if table == KEY and count != len(added):

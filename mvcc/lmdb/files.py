@@ -1,6 +1,6 @@
 """Whole database files that no member is writing: verifies, reads and creates them.
 
-Reading goes through pages.py, so no damage can crash the process. It takes about a second per
+Reading goes through pages.py, so no damage can crash the process. It takes up to a second per
 million rows; call it in a pool thread if the member is serving.
 """
 
@@ -11,39 +11,38 @@ import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 import lmdb
-from google_crc32c import value as crc32c
 
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.checksums import (
-    INTACT,
+    CHECKSUM_BYTES,
     MANIFEST,
     MANIFEST_KEY,
-    ONE_ROW,
     Tables,
+    check_all,
     check_tally,
     decode_manifest,
     failure_of,
-    mismatch,
+    tally,
 )
 from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.overlay import Row
 
-CONSISTENT_INDEX = b"consistentIndex"
+CONSISTENT_INDEX: Final = b"consistentIndex"
 """The META key of the last entry that the rows cover. The value is (index, term), big-endian."""
-TABLES_MAX = 32
-BATCH_BYTES = 4 << 20
+TABLES_MAX: Final = 32
+BATCH_BYTES: Final = 4 << 20
 """Bytes per transaction of a new file. LMDB holds them in memory until the commit."""
-SPARE_BYTES = 1 << 30
+SPARE_BYTES: Final = 1 << 30
 
 # Newer versions of the Python binding bundle two engines with different file formats. Select the
 # one that older versions also have.
 ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 
-_INDEX = struct.Struct(">QQ")
+_INDEX: Final = struct.Struct(">QQ")
 
 
 def encode_index(index: int, term: int) -> bytes:
@@ -96,15 +95,23 @@ class DatabaseFile:
         """Check what only a writer needs. Read all the tables first."""
         self._pages.check_free_list()
 
+    def check(self, table: str) -> None:
+        """Verify a table, instead of reading it with `rows`."""
+        if table != META:
+            deque(self._verified_batches(table), maxlen=0)
+
     def _verified(self, table: str) -> Iterator[Row]:
-        rows = checksums = 0
-        for key, stored in self._pages.rows(table):
-            if crc32c(key + stored) != INTACT:
-                raise mismatch(table, key)
-            rows += 1
-            checksums += int.from_bytes(stored[-4:], "little")
-            yield key, stored[:-4]
-        check_tally(table, rows * ONE_ROW + checksums, self._tallies[table])
+        for batch in self._verified_batches(table):
+            for key, stored in batch:
+                yield key, stored[:-CHECKSUM_BYTES]
+
+    def _verified_batches(self, table: str) -> Iterator[list[Row]]:
+        found = 0
+        for batch in self._pages.batches(table):
+            check_all(table, batch)
+            found += tally(batch)
+            yield batch
+        check_tally(table, found, self._tallies[table])
 
 
 @contextmanager
@@ -119,18 +126,19 @@ def read_file(path: str) -> Iterator[DatabaseFile]:
             raise failure_of(error, path) from None
 
 
-def verify(
-    path: str, inspect: Callable[[str, Iterator[Row]], None] = lambda table, rows: None
-) -> DatabaseFile:
+def verify(path: str, inspect: Callable[[str, Iterator[Row]], None] | None = None) -> DatabaseFile:
     """Check every page and row of a file, and return it closed. Raises what `read_file` raises.
 
     `inspect` is offered the rows of each table.
     """
     with read_file(path) as file:
         for table in file.tables:
-            rows = file.rows(table)
-            inspect(table, rows)
-            deque(rows, maxlen=0)
+            if inspect is None:
+                file.check(table)
+            else:
+                rows = file.rows(table)
+                inspect(table, rows)
+                deque(rows, maxlen=0)
         file.check_free_list()
         decode_index(file.meta.get(CONSISTENT_INDEX))
         return file

@@ -20,9 +20,10 @@ import errno
 import os
 import struct
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from itertools import chain
+from typing import Final, NamedTuple
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.overlay import Row
@@ -31,20 +32,21 @@ _MAGIC, _VERSION = 0xBEEFC0DE, 1
 _BRANCH, _LEAF, _OVERFLOW, _META = 1, 2, 4, 8
 _BIG_VALUE, _TABLE = 1, 2
 _INTEGER_KEYS, _SINGLE_FILE = 0x8, 0x4000
-_NO_PAGE = (1 << 64) - 1
-_META_PAGES = 2
-_DEPTH_MAX = 32
-_UNWRITTEN_BYTES_MAX = 1 << 30
-_PAGE_SIZES = [1 << bits for bits in range(9, 17)]
+_NO_PAGE: Final = (1 << 64) - 1
+_META_PAGES: Final = 2
+_DEPTH_MAX: Final = 32
+_UNWRITTEN_BYTES_MAX: Final = 1 << 30
+_PAGE_SIZES: Final = [1 << bits for bits in range(9, 17)]
 
-_HEADER = struct.Struct("=Q2xHHH")
-_OVERFLOW_HEADER = struct.Struct("=Q2xHI")
-_NODE = struct.Struct("=IHH")
-_TREE = struct.Struct("=IHHQQQQQ")
-_META_PAGE = struct.Struct("=Q2xH4xII16x48s48sQQ")
-_NUMBER = struct.Struct("=Q")
+_HEADER: Final = struct.Struct("=Q2xHHH")
+_OVERFLOW_HEADER: Final = struct.Struct("=Q2xHI")
+_NODE: Final = struct.Struct("=IHH")
+_TREE: Final = struct.Struct("=IHHQQQQQ")
+_META_PAGE: Final = struct.Struct("=Q2xH4xII16x48s48sQQ")
+_NUMBER: Final = struct.Struct("=Q")
+_unpack_node: Final[Callable[[bytes, int], tuple[int, int, int]]] = _NODE.unpack_from
 
-_READ_BYTES = 64 << 10
+_READ_BYTES: Final = 64 << 10
 """Each read releases the GIL. With one read per page, a busy event loop would starve this thread;
 with much larger ones, this thread would delay the loop.
 """
@@ -100,6 +102,10 @@ class PageFile:
         """Yield a table's rows as they are stored, in key order."""
         return self._rows(self.tables[table], 0)
 
+    def batches(self, table: str) -> Iterator[list[Row]]:
+        """Like `rows`, but in lists that end with a page or a large value."""
+        return self._batches(self.tables[table], 0, 0)
+
     def check_free_list(self) -> None:
         """Check that every page is either used or free, once. Read each table once before this.
 
@@ -129,6 +135,9 @@ class PageFile:
             yield from struct.unpack_from(f"={count}Q", row, 8)
 
     def _rows(self, tree: _Tree, node_flags: int, tree_flags: int = 0) -> Iterator[Row]:
+        return chain.from_iterable(self._batches(tree, node_flags, tree_flags))
+
+    def _batches(self, tree: _Tree, node_flags: int, tree_flags: int) -> Iterator[list[Row]]:
         """Yield a tree's rows. Integer keys are made big-endian, so that they compare as bytes."""
         if tree.flags != tree_flags or tree.depth > _DEPTH_MAX:
             raise CorruptionError(f"the tree at page {tree.root} has an invalid record")
@@ -150,8 +159,9 @@ class PageFile:
                 pending += [(child, height - 1, key) for child, key in reversed(children)]
                 continue
             rows += len(offsets)
+            batch: list[Row] = []
             for offset in offsets:
-                size, flags, key_size = _NODE.unpack_from(page, offset)
+                size, flags, key_size = _unpack_node(page, offset)
                 start = offset + 8 + key_size
                 key = page[offset + 8 : start]
                 if flags == node_flags and start + size <= len(page):
@@ -165,7 +175,11 @@ class PageFile:
                 if key <= last or key < floor:
                     raise CorruptionError(f"the keys in page {number} are out of order")
                 last = key
-                yield key, value
+                batch.append((key, value))
+                if size > _READ_BYTES:
+                    yield batch
+                    batch = []
+            yield batch
         found = (counts[_BRANCH], counts[_LEAF], counts[_OVERFLOW], rows)
         if found != tree[3:7] or bool(rows) != bool(tree.depth):
             raise CorruptionError(f"the tree at page {tree.root} does not match its record")
@@ -236,7 +250,7 @@ def _newest_meta(fd: int) -> _Meta:
 
 def _read_meta(fd: int, page: int, offset: int) -> _Meta:
     fields = _META_PAGE.unpack(_read_at(fd, offset, _META_PAGE.size, _META_PAGE.size))
-    free_list, directory = (_Tree(*_TREE.unpack(record)) for record in fields[4:6])
+    free_list, directory = [_Tree(*_TREE.unpack(record)) for record in fields[4:6]]
     last_page, transaction = fields[6:]
     if fields[:4] != (page, _META, _MAGIC, _VERSION) or free_list.page_bytes not in _PAGE_SIZES:
         raise CorruptionError(f"page {page} is not an LMDB meta page")
@@ -265,7 +279,7 @@ def _children(page: bytes, offsets: tuple[int, ...]) -> list[tuple[int, bytes]]:
     """Return a branch's (child page, lowest key). The first child has its parent's bound."""
     children: list[tuple[int, bytes]] = []
     for offset in offsets:
-        low, high, key_size = _NODE.unpack_from(page, offset)
+        low, high, key_size = _unpack_node(page, offset)
         key = page[offset + 8 : offset + 8 + key_size]
         if len(key) != key_size or (children and not key):
             raise CorruptionError(f"page {_NUMBER.unpack_from(page)[0]} has an invalid key")

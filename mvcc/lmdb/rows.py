@@ -9,7 +9,7 @@ from operator import ge
 import lmdb
 
 from esker.mvcc.errors import CorruptionError, MvccError
-from esker.mvcc.lmdb.checksums import unseal, unseal_all
+from esker.mvcc.lmdb.checksums import CHECKSUM_BYTES, check_all, unseal, unseal_all
 from esker.mvcc.lmdb.generations import Generation
 from esker.mvcc.overlay import Row
 
@@ -43,10 +43,14 @@ class CommittedRows:
         except (lmdb.Error, CorruptionError) as error:
             raise self._failed(error, self.generation) from error
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
         try:
             with self._txn.cursor(self.generation.tables[table]) as cursor:
-                return dict(unseal_all(table, cursor.getmulti(keys)))
+                rows: list[Row] = cursor.getmulti(keys)
+            if len(rows) == len(keys):
+                check_all(table, rows)
+                return [stored[:-CHECKSUM_BYTES] for _, stored in rows]
+            return list(map(dict(unseal_all(table, rows)).get, keys))
         except (lmdb.Error, CorruptionError) as error:
             raise self._failed(error, self.generation) from error
 

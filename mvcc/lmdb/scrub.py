@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from esker.mvcc.lmdb.checksums import ONE_ROW, check_tally, tally, unseal_all
+from esker.mvcc.lmdb.checksums import ONE_ROW, check_all, check_tally, tally
 from esker.mvcc.lmdb.generations import Generation
 from esker.mvcc.overlay import Row
 
@@ -56,7 +56,7 @@ class Scrub:
                 size += len(row[1])
                 if len(rows) == STEP_ROWS or size >= STEP_BYTES:
                     break
-        unseal_all(table, rows)
+        check_all(table, rows)
         self._seen += tally(rows)
         if len(rows) == STEP_ROWS or size >= STEP_BYTES:
             self._start = rows[-1][0] + b"\0"

@@ -13,6 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable
+from typing import Final
 
 from esker.mvcc.kv import Event, EventType, Notice, event_bytes
 from esker.mvcc.revision import first_row_key
@@ -20,7 +21,7 @@ from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits, Watcher
 from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
 
-_FIRST_ROWS = 4
+_FIRST_ROWS: Final = 4
 """Rows in the first read of history. At up to 1.5 MiB per row, that is at most 6 MiB."""
 
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
 
 from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
 from esker.mvcc.tree_index import Span
 from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Meter, State
 
-EMPTY_RANGE = "mvcc: watcher range is empty"
-DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
-COMPACTED = "etcdserver: mvcc: required revision has been compacted"
+EMPTY_RANGE: Final = "mvcc: watcher range is empty"
+DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 
 
 class WatchStream:

@@ -13,19 +13,19 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from enum import IntEnum
 from operator import attrgetter
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
 from esker.mvcc.kv import Event, Notice, WatchMessage, WatchOptions, event_bytes
 
-_FIRST_KEY = b"\x00"
+_FIRST_KEY: Final = b"\x00"
 _is_fragment = attrgetter("fragment")
 
-_WATCHER_BYTES = 1024
-_RESPONSE_BYTES = 128
+_WATCHER_BYTES: Final = 1024
+_RESPONSE_BYTES: Final = 128
 """The memory of a watcher without its keys, and of a response without its events."""
-UNMETERED_BYTES = 2048
+UNMETERED_BYTES: Final = 2048
 """A queue up to this size is not reported to its meter. Most queues hold one small event."""
 
 

@@ -17,12 +17,13 @@ one WatchedRange, and ranges are indexed by kind. An example with five watchers:
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from esker.mvcc.tree_index import Span
 from esker.mvcc.watch.range_tree import RangeTree
 from esker.mvcc.watch.watcher import Watcher
 
-_OPEN = b"\x00"
+_OPEN: Final = b"\x00"
 
 
 class WatchedRange:

@@ -6,7 +6,7 @@ import asyncio
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from math import inf
-from typing import Any
+from typing import Any, Final
 
 from esker.mvcc.kv import WatchMessage
 from esker.mvcc.watch.watch_stream import WatchStream
@@ -16,20 +16,20 @@ from esker.node.activity.report import WINDOW_SECONDS, Report
 from esker.node.activity.traffic import Cell, Subject, Traffic
 from esker.node.api import messages as m
 from esker.node.apply.txn import is_read_only
-from esker.node.runtime.histograms import Durations
+from esker.node.runtime.histograms import Durations, doubling
 from esker.node.runtime.memory import Account
 from esker.node.runtime.scheduler import Scheduler
 
-SAMPLING = 20
-SMALL_BYTES = 8 << 10
+SAMPLING: Final = 20
+SMALL_BYTES: Final = 8 << 10
 """Counting a call adds up to 6 % to its cost. So once a measurement has counted its share of calls
 exactly, it counts only one in SAMPLING of the small ones, chosen at random.
 """
 
-LATENCY_BOUNDS = (*(0.0001 * 2**power for power in range(17)), inf)
+LATENCY_BOUNDS = (*doubling(0.0001, 17), inf)
 """Upper bounds in seconds, from 0.1 ms to 6.5 s."""
 
-_TIMED = frozenset(("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"))
+_TIMED: Final = frozenset(("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"))
 _CLAIMS = (m.LockRequest, m.CampaignRequest, m.LeaderRequest)
 
 

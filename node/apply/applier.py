@@ -24,9 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
-from typing import Any
-
-import msgspec
+from typing import Any, Final
 
 from esker.mvcc.backend import Backend
 from esker.mvcc.compaction import Compaction
@@ -112,16 +110,19 @@ class Unfinished(Enum):
     UNFINISHED = auto()
 
 
-UNFINISHED = Unfinished.UNFINISHED
+UNFINISHED: Final = Unfinished.UNFINISHED
 
 
-class _Entry(msgspec.Struct, gc=False):
+class _Entry:
     """A log entry. `needs_result`: a local client is waiting for its result."""
 
-    index: int
-    term: int
-    data: bytes
-    needs_result: bool
+    __slots__ = ("data", "index", "needs_result", "term")
+
+    def __init__(self, index: int, term: int, data: bytes, needs_result: bool) -> None:
+        self.index = index
+        self.term = term
+        self.data = data
+        self.needs_result = needs_result
 
 
 class Applier:

@@ -14,7 +14,7 @@ While authentication is enabled, the kind's high bit is set and the user precede
 from __future__ import annotations
 
 import struct
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -61,7 +61,7 @@ class Identity(NamedTuple):
 Caller = Identity | None
 """A request's user, or None while authentication is disabled."""
 
-CLUSTER = Identity("", 0)
+CLUSTER: Final = Identity("", 0)
 """The identity of the members' own internal requests, which need no permissions."""
 
 
@@ -132,17 +132,17 @@ KINDS: dict[int, type[Any]] = {
 at most 127, and never reuse one.
 """
 
-NAME_BYTES_MAX = 255
+NAME_BYTES_MAX: Final = 255
 """The maximum length of a user or role name. The length must fit in one byte, and the name in a
 backend key.
 """
 
-_HEAD = struct.Struct(">BQ")
-_SIGNED = 0x80
-_IDENTITY = struct.Struct(">QB")
-_KIND_OF = {cls: kind for kind, cls in KINDS.items()}
-_DECODERS = {kind: msgspec.msgpack.Decoder(cls) for kind, cls in KINDS.items()}
-_ENCODE = msgspec.msgpack.Encoder().encode
+_HEAD: Final = struct.Struct(">BQ")
+_SIGNED: Final = 0x80
+_IDENTITY: Final = struct.Struct(">QB")
+_KIND_OF: Final = {cls: kind for kind, cls in KINDS.items()}
+_DECODERS: Final = {kind: msgspec.msgpack.Decoder(cls) for kind, cls in KINDS.items()}
+_ENCODE: Final = msgspec.msgpack.Encoder().encode
 
 
 def encode(request_id: int, request: Request, identity: Identity | None = None) -> bytes:

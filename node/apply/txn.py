@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult
@@ -56,7 +56,7 @@ from esker.node.apply.prefix_quotas import PrefixQuotas
 
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 
-_MISSING = KeyValue(b"")
+_MISSING: Final = KeyValue(b"")
 _RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
     CompareResult.EQUAL: operator.eq,
     CompareResult.GREATER: operator.gt,
@@ -137,7 +137,7 @@ def conditional_put(store: Store, request: TxnRequest) -> PutRequest | None:
     """The put of a txn that consists of one true single-key compare and that put; otherwise None.
 
     This is how Kubernetes creates and updates objects. Applying such a txn as a plain put takes
-    half the time of `txn_steps`, which saves the cluster 15 to 20% of its CPU time per txn.
+    half the time of `txn_steps`, which saves the cluster 15% of its CPU time per txn.
     `tests/property/test_txn.py` checks that both paths have the same effects.
     """
     if len(request.compare) != 1 or len(request.success) != 1:
@@ -167,7 +167,7 @@ def txn_steps(
     """
     plan = yield from plan_steps(store.view(), request, [], [])
     yield from check_steps(store, lessor, plan)
-    yield from quotas.charge_steps(store.view(), (each for each, _ in plan))
+    yield from quotas.charge_steps(store.view(), [each for each, _ in plan])
     writing = store.write()
     try:
         yield from _write_steps(writing, store, plan, hit, needs_result=needs_result)

@@ -7,6 +7,7 @@ in how they represent scalars.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any
 
 from esker.node.api.fields import Field, FieldKind, fields_of
@@ -70,15 +71,18 @@ class DictConverters:
         members = {field.of: (field.name, self.get(field.of)) for field in fields_of(wrapper)}
         header_to_dict = self.get(ResponseHeader)
 
+        # The operations of a transaction nearly all have the same revision.
+        header_of = lru_cache(1)(lambda revision: header_to_dict(ResponseHeader(revision=revision)))
+
         def convert(response: Any) -> dict[str, Any]:
             name, to_dict = members[type(response)]
-            return {name: to_dict(response, header_to_dict(nested_header(response)))}
+            return {name: to_dict(response, header_of(nested_revision(response)))}
 
         return convert
 
 
-def nested_header(response: Any) -> ResponseHeader:
-    """Return the header of a response inside a transaction. As in etcd, it holds only the revision,
-    and is empty for a nested transaction.
+def nested_revision(response: Any) -> int:
+    """Return the revision in the header of a response inside a transaction. As in etcd, that header
+    holds nothing else, and is empty for a nested transaction.
     """
-    return ResponseHeader(revision=0 if type(response) is TxnResponse else response.revision)
+    return 0 if type(response) is TxnResponse else response.revision

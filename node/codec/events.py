@@ -7,12 +7,13 @@ keys. Encoding them in one go would block the event loop.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from esker.mvcc.kv import Event, Notice, WatchMessage
 
-SLICE_EVENTS = 1000
+SLICE_EVENTS: Final = 1000
 """The number of events per slice. Encoding them takes a few milliseconds."""
-_SLICE_BYTES = 1 << 20
+_SLICE_BYTES: Final = 1 << 20
 """The approximate maximum size of a slice, for large events."""
 
 

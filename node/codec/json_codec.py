@@ -8,7 +8,8 @@ slices if they are long.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from functools import partial
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
@@ -54,8 +55,8 @@ _encode = msgspec.json.Encoder().encode
 _header_to_dict = _dicts.get(ResponseHeader)
 _kv_to_dict = _dicts.get(kv.KeyValue)
 
-_PLACEHOLDER = kv.KeyValue(Raw(b"\0"))
-_PLACEHOLDER_JSON = _encode(_kv_to_dict(_PLACEHOLDER))
+_PLACEHOLDER: Final = kv.KeyValue(Raw(b"\0"))
+_PLACEHOLDER_JSON: Final = _encode(_kv_to_dict(_PLACEHOLDER))
 """Stands in for a list of key-values that is encoded later. Valid JSON never contains a zero byte,
 so it cannot match anything else in a response.
 """
@@ -169,7 +170,7 @@ def _list_chunks(response: Any, header: dict[str, Any]) -> Iterator[bytes]:
     response, from which the items are then cut out.
     """
     to_dict = _dicts.get(type(response))
-    encoded = (_encode(to_dict(part, header)) for part in list_slices(response))
+    encoded = map(_encode, map(partial(to_dict, header=header), list_slices(response)))
     head = next(encoded)[:-1] + b',"%b":[' % LISTS[type(response)].encode()
     yield head
     comma = b""

@@ -52,7 +52,7 @@ def _schema(message_type: Any) -> tuple[Any, Convert]:
         for name, convert in converters:
             if (value := getattr(parsed, name)) is not None:
                 values[name] = value if convert is None else convert(value)
-        if oneof and len(oneof.intersection(values)) > 1:
+        if len(values) > 1 and oneof and len(oneof.intersection(values)) > 1:
             raise ValueError("more than one field of a oneof is set")
         return message_type(**values)
 

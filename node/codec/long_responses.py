@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES
@@ -30,7 +30,7 @@ LISTS: dict[type, str] = {
 """Responses with an unbounded list of something other than key-values, and that field's name. The
 list must be the last field.
 """
-ITEMS_IN_SLICE = 10_000
+ITEMS_IN_SLICE: Final = 10_000
 """The number of list items per slice. Encoding them takes 1 to 10 ms."""
 
 

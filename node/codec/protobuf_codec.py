@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cache, lru_cache
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import asdict
 
@@ -29,7 +29,7 @@ from esker.node.api.messages import (
     WatchResponse,
 )
 from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.dicts import nested_header
+from esker.node.codec.dicts import nested_revision
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.long_responses import (
     LISTS,
@@ -37,19 +37,13 @@ from esker.node.codec.long_responses import (
     is_long,
     list_slices,
 )
-from esker.node.codec.protobuf import (
-    FIELDS_MAX,
-    FIELDS_PER_TXN_OP,
-    reader,
-    write_varint,
-    writer,
-)
-from esker.node.codec.protobuf_checks import LENGTH_DELIMITED
+from esker.node.codec.protobuf import write_varint, writer
+from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, LENGTH_DELIMITED, reader
 
-_CACHED_HEADERS = 64
+_CACHED_HEADERS: Final = 64
 """Most responses carry one of the latest few revisions."""
-_CACHED_SIZES = 4096
-_CACHED_WATCH_IDS = 4096
+_CACHED_SIZES: Final = 4096
+_CACHED_WATCH_IDS: Final = 4096
 """Clients count their watchers from 0 on every stream, so the same IDs keep coming back."""
 
 
@@ -174,17 +168,25 @@ def _encode_events(events: Sequence[kv.Event]) -> bytes:
 
 _events = EventEncoder("protobuf", _encode_events)
 
-_SUCCEEDED = writer(TxnResponse)(TxnResponse(0, True, []))
-_OP_NUMBERS = {field.of: field.number for field in fields_of(ResponseOp)}
-_RESPONSES_NUMBER = next(each.number for each in fields_of(TxnResponse) if each.name == "responses")
+_SUCCEEDED: Final = writer(TxnResponse)(TxnResponse(0, True, []))
+_MORE: Final = writer(RangeResponse)(RangeResponse(0, more=True))
+_COUNT_TAG: Final = writer(RangeResponse)(RangeResponse(0, count=1))[:1]
+_OP_NUMBERS: Final = {field.of: field.number for field in fields_of(ResponseOp)}
+_RESPONSES_NUMBER: Final = next(
+    each.number for each in fields_of(TxnResponse) if each.name == "responses"
+)
 
 
 def _write_range(response: RangeResponse) -> bytes:
     """Encode a range response without its header. Stored pairs are copied, not decoded."""
-    write, kvs = writer(RangeResponse), response.kvs
-    if type(kvs) is not StoredPairs:
-        return write(response)
-    return join_puts(kvs.rows) + write(RangeResponse(0, (), response.more, response.count))
+    kvs = response.kvs
+    if isinstance(kvs, StoredPairs):
+        encoded = join_puts(kvs.rows)
+    else:
+        encoded = writer(RangeResponse)(RangeResponse(0, kvs))
+    if response.more:
+        encoded += _MORE
+    return encoded + (_COUNT_TAG + write_varint(response.count)) if response.count else encoded
 
 
 def _write_txn(response: TxnResponse) -> bytes:
@@ -192,7 +194,7 @@ def _write_txn(response: TxnResponse) -> bytes:
     parts = [_SUCCEEDED] if response.succeeded else []
     for op in response.responses:
         kind = type(op)
-        body = _nested_header(0 if kind is TxnResponse else op.revision) + _joiner(kind)(op)
+        body = _nested_header(nested_revision(op)) + _joiner(kind)(op)
         parts += _op_tags(kind, len(body)), body
     return b"".join(parts)
 
@@ -207,7 +209,7 @@ def _joiner(response: type) -> Callable[[Any], bytes]:
 
 @lru_cache(_CACHED_HEADERS)
 def _nested_header(revision: int) -> bytes:
-    """Encode the `header` field of an operation in a txn; see `dicts.nested_header`."""
+    """Encode the `header` field of an operation in a txn; see `dicts.nested_revision`."""
     if not revision:
         return b"\x0a\x00"
     # Field 1, its length, then field 3. Every write has a new revision, and the library is slower.
@@ -235,7 +237,7 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
             ops, response.responses = response.responses, []
             chunks = [header + write(response)]
             for op in ops:
-                inner = yield from _chunks(op, _nested_header(nested_header(op).revision))
+                inner = yield from _chunks(op, _nested_header(nested_revision(op)))
                 chunks += _op_tags(type(op), sum(map(len, inner))), *inner
         case RangeResponse():
             kvs, response.kvs = response.kvs, []

@@ -174,7 +174,7 @@ class _Read:
         except Exception as error:
             self._fail(error)
         else:
-            size = len(response.kvs[0].value) if response.kvs else 0
+            size = bytes_of(response.kvs)
             if size <= SMALL_BYTES or self._reserve(size):
                 self._reader.range_seconds.observe(False, perf_counter() - self._began)
                 self._done(response)

@@ -11,27 +11,24 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing
-from typing import Protocol
+from collections.abc import Callable, Iterator
+from typing import Final, Protocol
 
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from esker.mvcc.errors import Compacted
-from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
-from esker.node.api.errors import StoppedWaiting
+from esker.node.kv.internal_watches import InternalWatches
 from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature
 from esker.node.runtime.memory import Account, Hold
 from esker.node.runtime.scheduler import Scheduler
 
-PROGRESS_MS = 600_000
-PROGRESS_MS_MIN = 100
+PROGRESS_MS: Final = 600_000
+PROGRESS_MS_MIN: Final = 100
 
 
 class Receiver(Protocol):
@@ -109,7 +106,6 @@ class Watches(Feature):
     - `_marked`: the subscriptions that have something to send, oldest first.
     - `_scheduled`: `_flush` is queued. True whenever a subscription is marked.
     - `_behind`: set while some watcher has history to read.
-    - `_internal`: wakes each running call of `notices`.
     """
 
     def __init__(
@@ -132,8 +128,9 @@ class Watches(Feature):
         self._marked: OrderedDict[Subscription, None] = OrderedDict()
         self._scheduled = False
         self._auth_state: object = None
-        self._internal: set[asyncio.Event] = set()
-        self._stopping = False
+        self.internal = InternalWatches(
+            lambda ready: self.open_stream(scheduler.task_client, ready)
+        )
         replica.store_observers.append(self.attach)
 
     @property
@@ -234,48 +231,3 @@ class Watches(Feature):
                 subscription.stream.notify_progress()
             yield
         finished.set()
-
-    # -- watchers inside the member, for locks and elections
-
-    async def notices(self, *watchers: WatchOptions) -> AsyncGenerator[Notice, None]:
-        """Yield the events of these watchers. Close the generator to end them.
-
-        Raises Compacted if history is compacted before it is read, StoppedWaiting when the member
-        stops, and ValueError if a watcher cannot be created.
-        """
-        ready = asyncio.Event()
-        stream = self.open_stream(self.scheduler.task_client, ready.set)
-        self._internal.add(ready)
-        try:
-            for options in watchers:
-                stream.watch(options)
-            while not self._stopping:
-                await ready.wait()
-                ready.clear()
-                while stream.pending:
-                    for response in stream.take():
-                        if response.canceled:
-                            raise _cancel_error(response)
-                        if response.notice is not None:
-                            yield response.notice
-            raise StoppedWaiting
-        finally:
-            self._internal.discard(ready)
-            stream.close()
-
-    async def first(self, *watchers: WatchOptions) -> Notice:
-        """Return the first events of any of these watchers. Raises the errors of `notices`."""
-        async with aclosing(self.notices(*watchers)) as notices:
-            return await anext(notices)
-
-    def stop(self) -> None:
-        """End all current and future calls of `notices` and `first`."""
-        self._stopping = True
-        for ready in self._internal:
-            ready.set()
-
-
-def _cancel_error(response: WatchMessage) -> Exception:
-    if response.compact_revision:
-        return Compacted(0, response.compact_revision)
-    return ValueError(response.cancel_reason)

@@ -22,6 +22,7 @@ from esker.node.api.rpcs import Kind
 from esker.node.api.status import CODE_NAMES
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
 from esker.node.member.parts import Parts
+from esker.node.runtime.build import build_name
 from esker.node.runtime.histograms import Durations
 from esker.node.server.counters import ApiCounters
 from esker.node.services.methods import Method
@@ -159,6 +160,7 @@ def _member(parts: Parts) -> Iterator[Metric]:
     yield _info(name + "go_version", "The Python version.", "server_go_version", runtime)
     cluster = CLUSTER_VERSION[:3]
     yield _info("etcd_cluster_version", "The cluster version.", "cluster_version", cluster)
+    yield _info("esker_build", "Whether the hot modules are compiled.", "build", build_name())
     yield _gauge("esker_protocol_version", "This member's protocol version.", PROTOCOL_VERSION)
     yield _gauge(
         "esker_cluster_protocol_version",

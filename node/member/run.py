@@ -24,6 +24,7 @@ from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.lookout import Lookout
 from esker.node.net.tls import Tls
+from esker.node.runtime.build import build_name
 from esker.node.runtime.callbacks import wait_until_true
 from esker.raft.wal.thread import WalThread
 
@@ -92,7 +93,7 @@ class RunningMember:
                     # Stop watches only now. That fails pending lock and election requests, which
                     # then propose deleting their keys, and a leader drops proposals while it
                     # transfers leadership.
-                    parts.watches.stop()
+                    parts.watches.internal.stop()
                     await self._port.stop()
                 for task in running:
                     task.cancel()
@@ -144,6 +145,7 @@ class RunningMember:
             "ready to serve client requests",  # Wrappers of etcd wait for these words.
             extra={
                 "esker": VERSION,
+                "build": build_name(),
                 "member": f"{parts.consensus.member_id:x}",
                 "cluster": f"{parts.cluster_id:x}",
                 "clients": ",".join(config.client_urls),

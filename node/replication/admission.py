@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from esker.mvcc.kv import SortOrder
 from esker.mvcc.store import Store
@@ -48,24 +48,27 @@ from esker.node.replication.validate import check, check_range
 from esker.node.replication.validate_txn import check_txn
 from esker.node.runtime.callbacks import Cancel, Done
 
-PUT_OVERHEAD_BYTES = 256
+PUT_OVERHEAD_BYTES: Final = 256
 """The database space that a put takes beyond its key and value: metadata, revision and index."""
-GRANT_BYTES = 64
+GRANT_BYTES: Final = 64
 
-DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 0.005, 4.0
+DELAY_SECONDS_MIN: Final = 0.005
+DELAY_SECONDS_MAX: Final = 4.0
 """Shorter delays are skipped. The longest is within the 5 s that clients usually wait."""
-RESERVE_SHARE, RESERVE_WRITES = 0.05, 4
+RESERVE_SHARE: Final = 0.05
+RESERVE_WRITES: Final = 4
 """Room is short if a write would leave less than this fraction of the quota, or no room for this
 many writes like it, which other members may be admitting at the same moment.
 """
-HISTORY_SHARE_MIN, HISTORY_SHARE_MAX = 0.01, 0.25
+HISTORY_SHARE_MIN: Final = 0.01
+HISTORY_SHARE_MAX: Final = 0.25
 """Less history than this fraction of the quota is not worth waiting for. The quota may be exceeded
 by the larger fraction without an alarm, if that is history that is about to be compacted: the pages
 that a burst takes are known only once it has been committed.
 """
 
-SCANS_MAX = 8
-REPEATED_KEYS_MAX = 10_000
+SCANS_MAX: Final = 8
+REPEATED_KEYS_MAX: Final = 10_000
 """A transaction may scan the whole store SCANS_MAX times, plus REPEATED_KEYS_MAX keys (30 ms).
 Ordinary transactions compare a prefix a few times and then read it.
 

@@ -15,7 +15,7 @@ import asyncio
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final, Protocol
 
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseExpireRequest
@@ -32,23 +32,46 @@ from esker.node.runtime.feature import Feature
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import NONE
-from esker.raft.driver.driver import RaftDriver
 
-_UNAPPLIED_MAX = 5000
+_UNAPPLIED_MAX: Final = 5000
 """New proposals are rejected while more committed entries than this are waiting to be applied."""
 _REVOCATIONS = (LeaseRevokeRequest, LeaseExpireRequest)
 """These may wait behind twice as many, so that an overload does not keep dead clients' locks."""
 _WRITES = (PutRequest, TxnRequest, DeleteRangeRequest)
-_SMALL_BYTES = 4096
+_SMALL_BYTES: Final = 4096
 """Writes and all larger requests pass through the write window. Some of the rest must stay in
 order.
 """
-_WINDOWS = 8
+_WINDOWS: Final = 8
 """A member's write window is this part of the free space or of the memory budget, whichever is
 less, so that the windows of seven members fit in both.
 """
-_SILENT_ELECTIONS = 3
+_SILENT_ELECTIONS: Final = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
+
+
+class Driver(Protocol):
+    """What `Consensus` needs from `RaftDriver`, which documents it."""
+
+    @property
+    def leader(self) -> int: ...
+
+    @property
+    def is_leader(self) -> bool: ...
+
+    @property
+    def term(self) -> int: ...
+
+    @property
+    def commit_index(self) -> int: ...
+
+    def propose(self, data: bytes, request_id: int) -> None: ...
+
+    def propose_conf_change(self, change: ConfChange) -> None: ...
+
+    def read_index(self, token: int) -> None: ...
+
+    def transfer_leader(self, target: int) -> None: ...
 
 
 class Consensus(Feature):
@@ -63,7 +86,7 @@ class Consensus(Feature):
         self,
         config: NodeConfig,
         member_id: int,
-        driver: RaftDriver,
+        driver: Driver,
         replica: Replica,
         *,
         access: AccessControl,

@@ -4,26 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import count, takewhile
-from typing import Any
-
-import msgspec
+from typing import Any, Final
 
 from esker.node.api import errors
 from esker.node.runtime.callbacks import Done, TimedDone
 
-COUNTER_BITS = 48
+COUNTER_BITS: Final = 48
 
 
-class Proposal(msgspec.Struct):
+class Proposal:
     """A request that waits to be applied. `call` is the client's call that made it, if any, and
     `size` the bytes that it takes of the write window.
     """
 
-    request: Any
-    done: Done
-    deadline: float
-    call: TimedDone | None
-    size: int
+    __slots__ = ("call", "deadline", "done", "request", "size")
+
+    def __init__(
+        self, request: Any, done: Done, deadline: float, call: TimedDone | None, size: int
+    ) -> None:
+        self.request = request
+        self.done = done
+        self.deadline = deadline
+        self.call = call
+        self.size = size
 
 
 class Proposals:

@@ -13,10 +13,11 @@ late response from an earlier leader is recognized and ignored.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from esker.node.runtime.callbacks import Done
 
-_RETRY_SECONDS = 0.5
+_RETRY_SECONDS: Final = 0.5
 
 
 class _Round:

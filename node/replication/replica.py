@@ -12,6 +12,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from time import perf_counter
+from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
@@ -31,14 +34,15 @@ from esker.raft.net.transport import SnapshotSource
 
 log = logging.getLogger("esker.replica")
 
-ITERATION_SECONDS = 0.02
+ITERATION_SECONDS: Final = 0.02
 """The time budget of one `Replica.apply` call. Without it, many clients each deleting a thousand
 keys would together block the event loop for a second.
 """
-SLOW_APPLY_SECONDS = 0.1
+SLOW_APPLY_SECONDS: Final = 0.1
 """Batches that take longer than this, stalling every local client, are counted in /metrics."""
 
 
+@mypyc_attr(native_class=False)  # The simulation wraps its methods, and `apply_entry`.
 class Replica(Feature):
     """A member's state as of its applied index.
 
@@ -79,6 +83,7 @@ class Replica(Feature):
         self.backend = backend
         self.store = applier.store
         self.applier = applier
+        self.apply_entry = applier.apply_normal
         self.proposals = proposals
         self.compactor = compactor
         self.role_observers: list[Callable[[bool, int], None]] = []
@@ -139,7 +144,7 @@ class Replica(Feature):
 
     def _execute(self, entries: Sequence[CommittedEntry], started: float) -> int:
         began, until, self._resumed = self._resumed or started, started + ITERATION_SECONDS, None
-        proposals, execute, now = self.proposals, self.applier.apply_normal, self._loop.time
+        proposals, execute, now = self.proposals, self.apply_entry, self._loop.time
         lineage = self.applier.lineage
         for done, entry in enumerate(entries):
             data = entry.data

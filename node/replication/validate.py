@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from esker.mvcc.kv import SortOrder, SortTarget
 from esker.node.api.errors import (
@@ -52,21 +52,23 @@ from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.lessor import NO_LEASE, TTL_MAX
 from esker.node.apply.requests import NAME_BYTES_MAX, AuthRequest, Request
 
-TXN_DEPTH_MAX = 128
+TXN_DEPTH_MAX: Final = 128
 """The maximum nesting depth of transactions. Apply executes them recursively, so this limit is
 independent of --max-txn-ops. etcd allows the same depth by default.
 """
-_SORT_ORDERS, _SORT_TARGETS = tuple(SortOrder), tuple(SortTarget)
-_COMPARE_RESULTS, _COMPARE_TARGETS = tuple(CompareResult), tuple(CompareTarget)
-_RELEASE = re.compile(r"\d{1,9}\.\d{1,9}\.\d{1,9}", re.ASCII)
+_SORT_ORDERS: Final = tuple(SortOrder)
+_SORT_TARGETS: Final = tuple(SortTarget)
+_COMPARE_RESULTS: Final = tuple(CompareResult)
+_COMPARE_TARGETS: Final = tuple(CompareTarget)
+_RELEASE: Final = re.compile(r"\d{1,9}\.\d{1,9}\.\d{1,9}", re.ASCII)
 
-QUOTA_BYTES_MIN = 1 << 20
+QUOTA_BYTES_MIN: Final = 1 << 20
 """The minimum cluster-wide quota. A smaller number probably lacks its unit."""
-QUOTA_BYTES_MAX = 32 << 30
+QUOTA_BYTES_MAX: Final = 32 << 30
 """The maximum cluster-wide quota. Every member's database can grow to at least 128 GiB
 (`node/member/build.py`), which leaves room for both the data and free pages.
 """
-PREFIX_BYTES_MAX = 255
+PREFIX_BYTES_MAX: Final = 255
 """The maximum length of a prefix with a quota. It must fit in a backend key."""
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 Done = Callable[[object], None]
 """A completion callback, called exactly once with a response or an exception. It must treat an
@@ -19,7 +19,7 @@ Cancel = Callable[[], object]
 error, or not at all.
 """
 
-_POLL_SECONDS = 0.01
+_POLL_SECONDS: Final = 0.01
 
 
 class TimedDone:

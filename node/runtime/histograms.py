@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from typing import Any
 
+from mypy_extensions import mypyc_attr
 from prometheus_client import Histogram, Metric, values
 
 __all__ = ["Durations", "Histogram", "Histograms", "call_seconds", "doubling"]
@@ -51,6 +52,7 @@ class Durations:
         row[-1] += seconds
 
 
+@mypyc_attr(native_class=False)
 class Histograms:
     """One member's histograms, except those of the RPC methods, the replica and the reader.
 

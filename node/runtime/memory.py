@@ -24,19 +24,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from typing import Final
 
 from esker.raft.net.throttle import ThrottledWarnings
 
-SMALL_BYTES = 4096
+SMALL_BYTES: Final = 4096
 """Messages up to this size never wait: an RPC that is waiting takes about as much memory."""
 
-LOGIN_SHARE = 1 / 16
+LOGIN_SHARE: Final = 1 / 16
 """Anonymous connections are not closed first while together they hold at most this share of the
 limit. Otherwise a user who fills the budget would keep everybody else from logging in.
 """
 
-STALL_SECONDS = 5
-_DRAIN_SECONDS = 50
+STALL_SECONDS: Final = 5
+_DRAIN_SECONDS: Final = 50
 """A connection is stalled if, for STALL_SECONDS in a row, it moves data so slowly that draining
 what it holds would take longer than this.
 """

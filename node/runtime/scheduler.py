@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from esker.node.runtime.memory import Account
 
@@ -26,7 +26,7 @@ ITERATION_SECONDS = 0.01
 at most twice as much. A piece of work is never interrupted, so it can overrun either limit.
 """
 
-_SLICES = 10
+_SLICES: Final = 10
 """While other clients are queued, a loop yields after this fraction of ITERATION_SECONDS."""
 
 _Work = tuple[Callable[..., object], tuple[object, ...]]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from esker.node.activity.call_log import Abandoned
 from esker.node.activity.observer import Observer
@@ -18,7 +18,6 @@ from esker.node.api.fields import wire_size
 from esker.node.api.status import LeaderNeeded, MalformedMessage, MessageTooLarge
 from esker.node.runtime.callbacks import Cancel, TimedDone
 from esker.node.runtime.memory import Account, Hold
-from esker.node.server.connections import Exchange
 from esker.node.server.counters import ApiCounters
 from esker.node.server.routes import Route
 from esker.node.services.gate import Gate
@@ -28,9 +27,9 @@ if TYPE_CHECKING:
     from esker.node.runtime.scheduler import Scheduler
     from esker.node.services.request_tasks import Spawn
 
-CALL_BYTES = 3072
+CALL_BYTES: Final = 3072
 """The memory of a unary RPC in progress, including a request of up to `_INCLUDED_BYTES`."""
-_INCLUDED_BYTES = 1024
+_INCLUDED_BYTES: Final = 1024
 
 Reply = Callable[[object], int]
 
@@ -97,7 +96,7 @@ class Calls:
                 raise MessageTooLarge(size, limit)
 
 
-class UnaryCall(Exchange, TimedDone):
+class UnaryCall(TimedDone):
     """One unary RPC. `reply` is called once with the response or an error, unless the call is
     abandoned first. It returns the size of what it sends.
 

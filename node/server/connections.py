@@ -15,35 +15,39 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import abstractmethod
+from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from esker.node.net.tls_listener import TlsListener
 from esker.node.runtime.memory import Account, Hold, MemoryBudget
 from esker.raft.net.throttle import ThrottledWarnings
 
-READ_TIMEOUT_SECONDS = 10.0
-BODY_BYTES_PER_SECOND_MIN = 1 << 16
+READ_TIMEOUT_SECONDS: Final = 10.0
+BODY_BYTES_PER_SECOND_MIN: Final = 1 << 16
 """A request must be complete 10 s after its first byte, plus 1 s for every 64 KiB."""
 
-WRITE_TIMEOUT_SECONDS = 60.0
+WRITE_TIMEOUT_SECONDS: Final = 60.0
 """How long a client may go without reading any of a response."""
 
-IDLE_SECONDS = 3630.0
+IDLE_SECONDS: Final = 3630.0
 """Longer than the idle timeout of common proxies. The proxy then closes first, and never sends a
 request on a connection that the member is closing.
 """
 
-LINGER_SECONDS = 2.0
+LINGER_SECONDS: Final = 2.0
 """How long a client may keep sending after the last response on its connection."""
 
-CONNECTION_BYTES = 8 << 10
-TLS_BYTES = 40 << 10
+CONNECTION_BYTES: Final = 8 << 10
+TLS_BYTES: Final = 40 << 10
 """The memory of an idle connection, and what TLS adds to it."""
 
-_STOP_POLL_SECONDS = 0.01
-_FLUSH_SECONDS = 0.05
-_FLUSH_POLL_SECONDS = 0.001
+_STOP_POLL_SECONDS: Final = 0.01
+_FLUSH_SECONDS: Final = 0.05
+_FLUSH_POLL_SECONDS: Final = 0.001
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Exchange:
     """A request in progress and its response. The connection tells it when the client reads slowly
     or disconnects. An exchange that responds in one piece only needs `abandon`.
@@ -130,6 +134,7 @@ class Connections:
         assert all(each.transport is not None for each in self.open), "a closed connection counts"
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class ClientConnection(asyncio.Protocol):
     """The base class of every protocol on a client port.
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from esker.node.api.rpcs import Kind
 from esker.node.services.methods import Method
 
-VERSIONS_MAX = 50
+VERSIONS_MAX: Final = 50
 """The maximum number of version labels. A client can send any string as its version."""
-VERSION_LENGTH_MAX = 32
+VERSION_LENGTH_MAX: Final = 32
 
 
 class ApiCounters:

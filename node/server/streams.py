@@ -19,7 +19,9 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
+
+from mypy_extensions import mypyc_attr
 
 from esker.mvcc.kv import Notice, WatchMessage
 from esker.node.activity.call_log import Abandoned
@@ -38,9 +40,9 @@ from esker.node.services.watch import WatchSession
 if TYPE_CHECKING:
     from esker.node.runtime.callbacks import Cancel
 
-STREAM_BYTES = 6144
+STREAM_BYTES: Final = 6144
 """The memory of an open stream, including a few small responses."""
-_CHUNKED_BYTES = 1 << 20
+_CHUNKED_BYTES: Final = 1 << 20
 """Larger watch responses are not joined. One revision can carry hundreds of MB of previous values,
 and copying them would stall the event loop.
 """
@@ -61,6 +63,7 @@ class _Observed:
     executing: float | None = None
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Stream(Exchange, ABC):
     """Passes the client's messages to the session, and the session's responses to the client.
 
@@ -367,4 +370,4 @@ class _NoSession:
     def close(self) -> None: ...
 
 
-_NO_SESSION = _NoSession()
+_NO_SESSION: Final = _NoSession()

@@ -157,7 +157,7 @@ class Claims:
     async def change(self, *watchers: WatchOptions) -> None:
         """Wait for an event, or until the history is compacted. Reread the keys in either case."""
         with suppress(Compacted):
-            await self._watches.first(*watchers)
+            await self._watches.internal.first(*watchers)
 
     def _withdraw(self, claim: Claim) -> None:
         """Delete a claim that this request added, or revoke the lease that was granted for it. If

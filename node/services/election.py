@@ -100,7 +100,7 @@ class ElectionService:
         compacted.
         """
         options = WatchOptions(leader.key, start_rev=revision + 1)
-        async with aclosing(self._watches.notices(options)) as notices:
+        async with aclosing(self._watches.internal.notices(options)) as notices:
             with suppress(Compacted):
                 async for notice in notices:
                     self._access.check_range(caller, leader.key, b"")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
+from typing import Final
 
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, LongWork, Steps, T, Work
 from esker.mvcc.txn import sorted_steps
@@ -36,7 +37,7 @@ from esker.node.services.gate import Gate
 from esker.node.services.methods import Credentials, Sink
 from esker.node.services.request_tasks import Checkpoint, RequestTasks
 
-_QUEUED_RENEWAL_BYTES = 48
+_QUEUED_RENEWAL_BYTES: Final = 48
 """The memory of a lease ID in a deque."""
 
 

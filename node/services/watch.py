@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from esker.mvcc.kv import WatchOptions
 from esker.node.api.errors import ApplyError, InvalidAuthToken
@@ -13,7 +14,7 @@ from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
 from esker.node.services.methods import Credentials, Sink
 
-_AUTH_DISABLED = -1
+_AUTH_DISABLED: Final = -1
 
 
 class WatchSession:

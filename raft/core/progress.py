@@ -14,8 +14,6 @@ from __future__ import annotations
 from collections import deque
 from enum import IntEnum
 
-import msgspec
-
 
 class ProgressState(IntEnum):
     """How the leader replicates to a peer."""
@@ -25,7 +23,7 @@ class ProgressState(IntEnum):
     SNAPSHOT = 2
 
 
-class Progress(msgspec.Struct, kw_only=True):
+class Progress:
     """The leader's view of one peer. Always match < next.
 
     match             the peer durably has the leader's log up to this index
@@ -40,17 +38,18 @@ class Progress(msgspec.Struct, kw_only=True):
     max_inflight      the limit on `inflights`
     """
 
-    match: int = 0
-    next: int
-    state: ProgressState = ProgressState.PROBE
-    recent_active: bool = False
-    paused: bool = False
-    pending_snapshot: int = 0
-    sent_commit: int = 0
-    commit: int = 0
-    spare: bool = False
-    inflights: deque[int] = msgspec.field(default_factory=deque)
-    max_inflight: int
+    def __init__(self, *, next: int, max_inflight: int) -> None:
+        self.match = 0
+        self.next = next
+        self.state = ProgressState.PROBE
+        self.recent_active = False
+        self.paused = False
+        self.pending_snapshot = 0
+        self.sent_commit = 0
+        self.commit = 0
+        self.spare = False
+        self.inflights: deque[int] = deque()
+        self.max_inflight = max_inflight
 
     def become_probe(self) -> None:
         """Start probing after `match`, or after the pending snapshot if there is one."""

@@ -4,58 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-import msgspec
-
 from esker.raft.core import election, follower, leader, read_index, step
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.config import Config
 from esker.raft.core.message import Message
 from esker.raft.core.raft import Logger, Raft
+from esker.raft.core.ready import AppendMark, Ready
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import (
     ConfState,
     Entry,
     EntryType,
     HardState,
-    ReadState,
     Role,
-    Snapshot,
     SoftState,
 )
-
-
-class AppendMark(msgspec.Struct, frozen=True):
-    """Identifies what is durable once a Ready and all earlier ones are on disk.
-
-    That is the log up to (index, log_term) as it was in `term`, and the snapshot at
-    `snapshot_index` (0 for none).
-    """
-
-    term: int
-    index: int
-    log_term: int
-    snapshot_index: int
-
-
-class Ready(msgspec.Struct, frozen=True, gc=False):
-    """A batch of work for the caller, who owns its lists. Nothing is ever handed out twice.
-
-    soft_state, hard_state   None if unchanged
-    entries                  contiguous entries to persist; they may overwrite earlier ones
-    committed                entries to apply; they continue from the previous Ready's `committed`
-                             or from the last snapshot
-    """
-
-    soft_state: SoftState | None
-    hard_state: HardState | None
-    snapshot: Snapshot | None
-    entries: list[Entry]
-    must_sync: bool
-    messages: list[Message]
-    messages_after_append: list[Message]
-    committed: list[Entry]
-    read_states: list[ReadState]
-    mark: AppendMark
 
 
 class RawNode:

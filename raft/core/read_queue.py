@@ -12,19 +12,20 @@ from __future__ import annotations
 
 from collections import deque
 
-import msgspec
-
 from esker.raft.core.quorum import majority_committed
 from esker.raft.core.types import ConfState
 
 
-class PendingRead(msgspec.Struct, frozen=True):
+class PendingRead:
     """A read awaiting a quorum. `index` was the leader's commit index when the read arrived."""
 
-    position: int
-    index: int
-    reader: int
-    token: int
+    __slots__ = ("index", "position", "reader", "token")
+
+    def __init__(self, position: int, index: int, reader: int, token: int) -> None:
+        self.position = position
+        self.index = index
+        self.reader = reader
+        self.token = token
 
 
 class ReadQueue:

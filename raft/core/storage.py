@@ -10,11 +10,12 @@ until they make up half of it.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from esker.raft.core.errors import EntriesCompacted, SnapshotTemporarilyUnavailable, Unavailable
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 
-ENTRY_OVERHEAD = 16
+ENTRY_OVERHEAD: Final = 16
 """The approximate per-entry overhead in bytes, on the wire and on disk."""
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from esker.raft.core.conf_change import ConfChange, decode_conf_change
 from esker.raft.core.errors import ConfChangeRejected, StepRejected
@@ -17,7 +17,7 @@ from esker.raft.core.types import ConfState, Entry, EntryType, Snapshot
 from esker.raft.driver.state_machine import CommittedEntry, StateMachine
 from esker.raft.driver.wal_queue import WalQueue
 
-_CONF_CHANGE = int(EntryType.CONF_CHANGE)
+_CONF_CHANGE: Final = int(EntryType.CONF_CHANGE)
 _NOT_READ = (None, None)
 
 

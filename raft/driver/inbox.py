@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, Final
 
 from esker.raft.core.errors import ProposalDropped, StepRejected
 from esker.raft.core.message import Message, MessageType
@@ -21,7 +21,7 @@ from esker.raft.wal.snapshotter import Snapshotter
 
 log = logging.getLogger("esker.raft")
 
-TERM_LEAP_MAX = 1 << 32
+TERM_LEAP_MAX: Final = 1 << 32
 """How far ahead of ours a message's term may be. No real cluster holds that many elections while a
 member is down, but a corrupt term close to 2**64 would leave the cluster unable to start another.
 """

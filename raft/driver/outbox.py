@@ -5,7 +5,7 @@ Raft is safe under any message delay. Two delays are worth their complexity:
 Commit notices. With a single writer, a follower would wake up twice per entry: once to store it,
 and once to learn that it is committed. So an append without entries is held briefly, and the next
 append usually makes it redundant. Without this, sequential puts need twice the messages and about
-20% more CPU.
+15% more CPU.
 
     append 7 ─► responses ─► 7 is committed ─► wait ─► append 8 with commit index 7
 
@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Final
 
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import RawNode
@@ -37,9 +38,9 @@ from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.net.transport import Transport
 
-WAIT_SECONDS = 0.01
+WAIT_SECONDS: Final = 0.01
 """How long a message may be delayed: longer than the usual gap between a busy client's writes."""
-EAGER_SECONDS = 0.1
+EAGER_SECONDS: Final = 0.1
 """How long a member stays eager after forwarding a request; it will likely forward another."""
 
 _RESPONSES = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)

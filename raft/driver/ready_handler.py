@@ -14,7 +14,8 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 from esker.raft.core.errors import ProposalDropped
-from esker.raft.core.raw_node import RawNode, Ready
+from esker.raft.core.raw_node import RawNode
+from esker.raft.core.ready import Ready
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import NONE, Role, Snapshot
 from esker.raft.driver.applying import Applying

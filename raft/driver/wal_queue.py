@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.driver.runner import Runner
@@ -14,9 +14,9 @@ from esker.raft.wal.wal import WalJob
 
 log = logging.getLogger("esker.raft")
 
-FLUSH_SECONDS = 10.0
+FLUSH_SECONDS: Final = 10.0
 
-_JOBS_REMEMBERED = 256
+_JOBS_REMEMBERED: Final = 256
 
 
 class WalWriter(Protocol):
@@ -75,8 +75,8 @@ class WalQueue:
 
     def longest_wait(self, since: float, until: float) -> float:
         """The most seconds of this interval that any one recent job has spent pending."""
-        jobs = [*self._finished, *((started, until) for started in self._started)]
-        return max([0.0, *(min(ended, until) - max(started, since) for started, ended in jobs)])
+        jobs = [*self._finished, *[(started, until) for started in self._started]]
+        return max([0.0, *[min(ended, until) - max(started, since) for started, ended in jobs]])
 
     def defer_hard_state(self, hard_state: HardState) -> None:
         """Write `hard_state` with the next job. Only its commit index may have changed."""

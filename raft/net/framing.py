@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 from enum import IntEnum
+from typing import Final
 
 
 class FrameType(IntEnum):
@@ -29,7 +30,7 @@ class FrameType(IntEnum):
     DESCRIPTION = 13
 
 
-FRAME_BYTES_MAX = 64 * 1024 * 1024
+FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 """The maximum frame length. The largest message is an append with one entry of
 `--max-request-bytes`, which is well below this.
 """
@@ -39,9 +40,9 @@ class FrameError(Exception):
     """A peer sent a malformed or unexpected frame. The connection must be closed."""
 
 
-_HEAD = struct.Struct(">IB")
-HEAD_BYTES = _HEAD.size
-_LENGTH_BYTES = 4
+_HEAD: Final = struct.Struct(">IB")
+HEAD_BYTES: Final = _HEAD.size
+_LENGTH_BYTES: Final = 4
 
 
 def pack_frame(kind: int, body: bytes) -> bytes:

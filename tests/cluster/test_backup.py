@@ -22,7 +22,7 @@ import pytest
 from esker.backup.catalog import Catalog, Point
 from esker.backup.rebuild import write_snapshot
 from esker.bbolt.reader import BboltFile
-from esker.node.codec.protobuf import reader
+from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdLease
 from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
 from tests.cluster.client import NO_RESPONSE, ApiError, b64

@@ -116,6 +116,7 @@ expect blue ctl n1 get color --print-value-only
 compose restart
 wait_healthy n1 n2 n3
 expect blue ctl n2 get color --print-value-only
+compose exec -T n1 esker --version | grep "Build: compiled"
 expect "esker" compose exec -T n1 id -un
 echo "n1 is back; all were restarted; nothing is lost"
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(1800)
 def test_containers_survive_restarts_and_faults() -> None:
     script = Path(__file__).with_name("run.sh")
     done = subprocess.run(

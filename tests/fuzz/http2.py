@@ -20,7 +20,8 @@ with atheris.instrument_imports(include=["esker", "hpack"]):
 
     from esker.node.runtime.memory import Account, MemoryBudget
     from esker.node.server.grpc.http2 import frames
-    from esker.node.server.grpc.http2.connection import NEED_DATA, Connection, Data, Headers, Reset
+    from esker.node.server.grpc.http2.connection import NEED_DATA, Connection
+    from esker.node.server.grpc.http2.events import Data, Headers, Reset
     from esker.node.server.grpc.http2.frames import END_HEADERS, END_STREAM, ErrorCode, Kind, frame
     from esker.node.server.grpc.http2.headers import Fields, HeaderParser, ParsedHeaders
 

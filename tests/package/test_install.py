@@ -5,9 +5,11 @@ These tests are skipped if pip cannot download packages.
 
 from __future__ import annotations
 
+import platform
 import shutil
 import subprocess
 import sys
+import sysconfig
 import zipfile
 from pathlib import Path
 
@@ -16,7 +18,8 @@ import pytest
 from tests.docs.pages import steps
 from tests.tidy.source import PACKAGES, ROOT
 
-pytestmark = pytest.mark.timeout(900)
+# In one worker, so that the wheel is compiled once.
+pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("archives")]
 
 EXAMPLE = ROOT / "examples/registry"
 
@@ -31,9 +34,16 @@ def run(*command: str | Path, cwd: Path) -> str:
 def copy_source(target: Path) -> None:
     """Copy the files that the package is built from."""
     target.mkdir()
-    for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
+    for name in (
+        "pyproject.toml",
+        "setup.py",
+        "MANIFEST.in",
+        "constraints.txt",
+        "README.md",
+        "LICENSE",
+    ):
         shutil.copy(ROOT / name, target)
-    for name in PACKAGES:
+    for name in (*PACKAGES, "build-backend"):
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, target / name, symlinks=True, ignore=ignore)
 
@@ -68,7 +78,34 @@ def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
         for path in folder.rglob("*")
         if path.is_file() and "__pycache__" not in path.parts
     }
+    modules = (ROOT / "build-backend/compiled-modules.txt").read_text().splitlines()[1:]
+    if platform.machine() == "x86_64":
+        modules.append("mvcc/_row_loops")
+    suffix = sysconfig.get_config_var("EXT_SUFFIX")
+    expected |= {
+        f"esker/{name.removesuffix('.py')}{suffix}" for name in (*modules, "_compiled__mypyc")
+    }
     assert names == expected
+
+
+@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
+def test_without_a_compiler_only_a_release_fails(tmp_path: Path) -> None:
+    copy_source(source := tmp_path / "source")
+    build = "CC=/no/such/compiler", sys.executable, "-m", "build", "--wheel"
+    with pytest.raises(AssertionError, match="ESKER_COMPILE=1 needs a C compiler"):
+        run("env", "ESKER_COMPILE=1", *build, cwd=source)
+    run("env", *build, cwd=source)
+    (wheel,) = source.rglob("*.whl")
+    assert wheel.name.endswith("-py3-none-any.whl")
+
+
+@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
+def test_a_warning_of_mypyc_fails_the_build(tmp_path: Path) -> None:
+    copy_source(source := tmp_path / "source")
+    with (source / "mvcc/steps.py").open("a") as file:
+        file.write("LAZY = (number for number in range(9))\n")
+    with pytest.raises(AssertionError, match="Treating generator comprehension as list"):
+        run(sys.executable, "-m", "build", "--wheel", cwd=source)
 
 
 @pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
@@ -93,7 +130,7 @@ def test_example_project_works_in_an_environment_of_its_own(archives: Path, tmp_
     programs = tmp_path / "environment/bin"
     run(programs / "pip", "install", "--quiet", "-r", requirements, cwd=tmp_path)
     run(programs / "pip", "check", cwd=tmp_path)
-    assert "esker Version" in run(programs / "esker", "--version", cwd=tmp_path)
+    assert "Build: compiled" in run(programs / "esker", "--version", cwd=tmp_path)
     output = run(programs / "pytest", "-q", "-p", "no:cacheprovider", cwd=project)
     assert "5 passed" in output
 
@@ -103,4 +140,4 @@ def test_commands_of_the_tutorial_install_esker(tmp_path: Path) -> None:
     (install,) = steps(ROOT / "docs/tutorial.md", test="tests/package/test_install.py")
     copy_source(tmp_path / "esker")
     output = run("sh", "-ec", install.text + "\nesker --version", cwd=tmp_path / "esker")
-    assert "esker Version" in output
+    assert "Build: compiled" in output

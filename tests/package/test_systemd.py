@@ -86,6 +86,8 @@ def machine() -> Iterator[Run]:
         assert started.returncode == 0, started.stdout
         run = partial(docker, "exec", name, "sh", "-c")
         wait_until("systemd runs", lambda: run("systemctl is-system-running").stdout == "running\n")
+        # This machine has no C compiler.
+        assert "Build: interpreted" in run("/opt/esker/bin/esker --version").stdout
         yield run
     finally:
         docker("rm", "--force", "--volumes", name)

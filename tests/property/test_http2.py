@@ -12,7 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.node.runtime.memory import Account, MemoryBudget
-from esker.node.server.grpc.http2.connection import NEED_DATA, Connection, Data, Headers, Reset
+from esker.node.server.grpc.http2.connection import NEED_DATA, Connection
+from esker.node.server.grpc.http2.events import Data, Headers, Reset
 from esker.node.server.grpc.http2.frames import PREFACE
 from esker.node.server.grpc.http2.headers import HeaderParser
 

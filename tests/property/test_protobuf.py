@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,8 +14,8 @@ from esker.mvcc.kv import KeyValue
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
-from esker.node.codec import protobuf
-from esker.node.codec.protobuf_checks import check_fields
+from esker.node.codec import protobuf, protobuf_reader
+from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.protobuf_codec import ProtobufCodec
 from tests import protobuf_messages
 from tests.protobuf_messages import MESSAGES, REQUESTS, google
@@ -86,7 +87,13 @@ def same(ours: Any, theirs: Any) -> None:
             else:
                 same(mine, other)
         else:
-            assert (list(other) if field.repeated else other) == mine, field.name
+            items = list(other) if field.repeated else [other]
+            if field.kind is FieldKind.STRING:
+                items = [
+                    each.decode(errors="backslashreplace") if isinstance(each, bytes) else each
+                    for each in items
+                ]
+            assert items == (mine if field.repeated else [mine]), field.name
 
 
 @pytest.mark.parametrize("request_type", REQUESTS, ids=lambda each: each.__name__)
@@ -96,8 +103,8 @@ def test_requests_are_read_as_by_google(request_type: Any, data: st.DataObject) 
     text = protobuf.writer(request_type)(ours)
     theirs = google(request_type).FromString(text)
     same(ours, theirs)
-    assert protobuf.reader(request_type)(theirs.SerializeToString()) == ours
-    check_fields(text, request_type, limit=len(text))
+    assert protobuf_reader.reader(request_type)(theirs.SerializeToString()) == ours
+    assert protobuf_reader.reader(request_type, fields_max=len(text))(text) == ours
 
 
 @pytest.mark.parametrize("response_type", OWN_RESPONSES, ids=lambda each: each.__name__)
@@ -135,12 +142,54 @@ def test_any_bytes_are_a_message_or_malformed(data: st.DataObject, tail: bytes) 
     request_type: Any = data.draw(st.sampled_from(REQUESTS))
     text = protobuf.writer(request_type)(data.draw(any_message(request_type)))
     cut = data.draw(st.integers(0, len(text)))
+    check_read_as_by_the_library(request_type, text[:cut] + tail)
+
+
+def check_read_as_by_the_library(request_type: Any, text: bytes) -> None:
+    """Our reader may reject what the library accepts only if the library drops some of it."""
     try:
-        read = protobuf.reader(request_type)(text[:cut] + tail)
+        ours = protobuf_reader.reader(request_type)(text)
     except MalformedMessage:
+        ours = None
+    try:
+        theirs = protobuf_class(request_type).FromString(text)
+    except DecodeError:
+        assert ours is None
         return
-    assert isinstance(read, request_type)
-    msgspec.msgpack.encode(read)
+    theirs.DiscardUnknownFields()
+    if ours is None:
+        assert theirs.ByteSize() < len(text)
+    else:
+        same(ours, theirs)
+        msgspec.msgpack.encode(ours)
+
+
+@pytest.mark.parametrize(
+    "request_type", [messages.RequestOp, messages.Compare, messages.WatchRequest]
+)
+@given(data=st.data())
+def test_concatenated_messages_are_merged(request_type: Any, data: st.DataObject) -> None:
+    parts = data.draw(st.lists(any_message(request_type), min_size=2, max_size=4))
+    text = b"".join(map(protobuf.writer(request_type), parts))
+    same(protobuf_reader.reader(request_type)(text), google(request_type).FromString(text))
+
+
+@pytest.mark.parametrize("size", [5, 6, 10, 11])
+def test_overlong_varints(size: int) -> None:
+    padding = b"\x80" * (size - 2)
+    tag, length = b"\x8a%b\0\0" % padding, b"\x0a\x80%b\0" % padding
+    lease, prev_kv = b"\x18\xff%b\x7f" % padding, b"\x20\x80%b\x02" % padding
+    for text in (tag, length, lease, prev_kv):
+        check_read_as_by_the_library(messages.PutRequest, text)
+
+
+@pytest.mark.parametrize("levels", [49, 50, 51, 5000])
+@pytest.mark.parametrize("innermost", [b"", b"\x0a\x00"])
+def test_nesting_has_the_limit_of_the_library(levels: int, innermost: bytes) -> None:
+    text = innermost
+    for _ in range(levels):
+        text = sized(2, sized(4, text))
+    check_read_as_by_the_library(messages.TxnRequest, text)
 
 
 @st.composite
@@ -169,7 +218,7 @@ def field_of_a_put(draw: st.DrawFn) -> bytes:
 
 @given(st.lists(field_of_a_put(), min_size=1, max_size=5))
 def test_unknown_fields_and_long_numbers_are_read_as_by_google(fields: list[bytes]) -> None:
-    text, read = b"".join(fields), protobuf.reader(messages.PutRequest)
+    text, read = b"".join(fields), protobuf_reader.reader(messages.PutRequest)
     same(read(text), google(messages.PutRequest).FromString(text))
     with pytest.raises(MalformedMessage):
         read(text[:-1])
@@ -192,22 +241,24 @@ def sized(number: int, content: bytes) -> bytes:
     ids=["messages", "nested", "strings", "packed", "unknown", "long varints"],
 )
 def test_the_number_of_fields_is_limited(request_type: Any, item: bytes, allowed: int) -> None:
-    read = protobuf.reader(request_type, fields_max=100)
+    read = protobuf_reader.reader(request_type, fields_max=100)
     with pytest.raises(MalformedMessage, match="more than 100 fields"):
         read(item * (allowed + 1))
     assert isinstance(read(item * allowed), request_type)
 
 
 @pytest.mark.parametrize("wrong", [b"\x08\x01", sized(3, b""), b"\x1d\0\0\0\0"])
-@pytest.mark.parametrize("value_size", [1, protobuf.FIELDS_MAX])
+@pytest.mark.parametrize("value_size", [1, protobuf_reader.FIELDS_MAX])
 def test_a_wrong_wire_type_is_rejected_at_any_depth(wrong: bytes, value_size: int) -> None:
     wrong += sized(2, bytes(value_size))
     with pytest.raises(MalformedMessage):
-        protobuf.reader(messages.PutRequest)(wrong)
+        protobuf_reader.reader(messages.PutRequest)(wrong)
     with pytest.raises(MalformedMessage):
-        protobuf.reader(messages.TxnRequest)(sized(2, sized(4, sized(3, sized(2, wrong)))))
+        protobuf_reader.reader(messages.TxnRequest)(sized(2, sized(4, sized(3, sized(2, wrong)))))
 
 
 def test_invalid_utf8_is_escaped() -> None:
-    request = protobuf.reader(messages.AuthenticateRequest)(sized(1, b"a\xff") + sized(2, b"\xfe"))
+    request = protobuf_reader.reader(messages.AuthenticateRequest)(
+        sized(1, b"a\xff") + sized(2, b"\xfe")
+    )
     assert (request.name, request.password) == ("a\\xff", "\\xfe")

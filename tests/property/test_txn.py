@@ -165,7 +165,8 @@ def test_reading_a_key_directly_and_in_steps_agree(option: str) -> None:
     machine.apply(DeleteRangeRequest(b"b"))
     machine.apply(CompactionRequest(3))
     for key, number in product((b"a", b"b", b"c"), range(-1, 7)):
-        request = replace(RangeRequest(key), **{option: number})
+        field_type = type(getattr(RangeRequest(), option))
+        request = replace(RangeRequest(key), **{option: field_type(number)})
         try:
             expected = finish_steps(range_steps(machine.store.view(), request))
         except (Compacted, FutureRevision) as error:

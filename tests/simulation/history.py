@@ -112,7 +112,7 @@ class History:
         replica = parts.replica
         apply, normal, change = (
             replica.apply,
-            replica.applier.apply_normal,
+            replica.apply_entry,
             replica.apply_conf_change,
         )
         backend: Any = parts.replica.backend
@@ -156,7 +156,7 @@ class History:
 
         replica.role_changed = role_changed  # type: ignore[method-assign]
         replica.apply = apply_batch  # type: ignore[method-assign]
-        replica.applier.apply_normal = apply_normal  # type: ignore[method-assign]
+        replica.apply_entry = apply_normal
         replica.apply_conf_change = apply_conf_change  # type: ignore[method-assign]
 
     def _committed(self, member: SimMember, entry: CommittedEntry, kind: EntryType) -> None:

@@ -92,13 +92,14 @@ def _close(task: asyncio.Task[Any]) -> None:
     """
     outermost: Any = task.get_coro()
     for _ in range(1000):
-        if outermost.cr_frame is None:
-            return
         innermost = outermost
-        while getattr(innermost.cr_await, "cr_frame", None) is not None:
+        # A compiled coroutine has neither attribute.
+        while getattr(getattr(innermost, "cr_await", None), "cr_frame", None) is not None:
             innermost = innermost.cr_await
         with suppress(BaseException):
             innermost.close()
+            if innermost is outermost:
+                return
     raise AssertionError(f"{outermost} does not end")
 
 

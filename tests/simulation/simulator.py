@@ -27,6 +27,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from random import Random
 from unittest.mock import patch
 
@@ -518,9 +519,12 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--trace", action="store_true", help="print every event")
     parser.add_argument("--logs", action="store_true", help="print what the members log")
+    parser.add_argument("--digests", type=Path, help="write the digest of each seed's trace here")
     arguments = parser.parse_args()
     if arguments.seeds is not None:
         reports = run_many(arguments.seeds, arguments.seconds, arguments.jobs)
+        if arguments.digests:
+            arguments.digests.write_text("".join(f"{r.seed} {r.digest}\n" for r in reports))
         return int(_failed(reports) > 0)
     if arguments.logs:
         logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(name)s %(message)s")

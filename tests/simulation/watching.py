@@ -137,7 +137,7 @@ class _DirectStream(_Stream):
     def full(self) -> bool:
         return self.deaf
 
-    def flush(self) -> int:
+    def flush(self) -> None:
         taken = self._subscription.stream.take()
         responses = [self._joined(each) for each in taken if each.watch_id != _NEIGHBOR_ID]
         self._arrival = max(self._arrival + 1e-9, self._loop.time() + _WIRE_SECONDS)
@@ -148,7 +148,6 @@ class _DirectStream(_Stream):
             [response for response in responses if response is not None],
             context=self._context,
         )
-        return 100 * len(responses)
 
     def request_progress(self) -> None:
         self._member.call(self._subscription.stream.request_progress)

@@ -19,7 +19,7 @@ from esker.node.kv.reader import response_bytes
 from esker.node.runtime.memory import Hold
 from esker.node.server.calls import UnaryCall
 from esker.node.server.connections import READ_TIMEOUT_SECONDS
-from esker.node.server.grpc.messages import Inbox, RpcConnection, whole_message
+from esker.node.server.grpc.messages import Inbox, RpcConnection
 from esker.node.server.grpc.request import OK_TRAILERS, GrpcHead, trailers
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials
@@ -30,7 +30,7 @@ class GrpcCall:
 
     - `deadline`: the time at which the client gives up, or infinity.
     - `_receiving_since`: the time at which the RPC started, or None once its request is complete.
-    - `_inbox`: a request that is compressed or spans several frames, until it is executed.
+    - `_inbox`: the request, until it is executed.
     - `_encoding`: the memory of a large response while it is being encoded.
     """
 
@@ -62,9 +62,6 @@ class GrpcCall:
         if self._receiving_since is None:
             return
         if inbox is None:
-            if last and (body := whole_message(data)) is not None:
-                self._start(body)
-                return
             limit = connection.calls.message_bytes_max
             inbox = self._inbox = Inbox(connection.account, limit, gzip=self._head.gzip)
             inbox.since = self._receiving_since
@@ -102,11 +99,7 @@ class GrpcCall:
             self._abort(error)
             return
         inbox.clear()
-        self._start(body)
-
-    def _start(self, body: bytes) -> None:
-        calls = self._connection.calls
-        self._receiving_since = self._inbox = None
+        self._inbox = None
         calls.counters.received_bytes += len(body)
         self._call.begin(calls, self._route, body)
 

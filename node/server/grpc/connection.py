@@ -22,7 +22,8 @@ from esker.node.server.connections import (
     LingeringConnection,
 )
 from esker.node.server.grpc.call import GrpcCall
-from esker.node.server.grpc.http2.connection import NEED_DATA, Connection, Data, Headers
+from esker.node.server.grpc.http2.connection import NEED_DATA, Connection
+from esker.node.server.grpc.http2.events import Data, Headers
 from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode
 from esker.node.server.grpc.request import (
     RESPONSE_HEADERS,

@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Callable
 from math import inf
 from struct import Struct
-from typing import Protocol
+from typing import Final, Protocol
 
 from esker.node.api.status import INTERNAL, MessageTooLarge, RequestFailed
 from esker.node.runtime.memory import Account, Hold
@@ -17,9 +17,9 @@ from esker.node.server.connections import (
     Connections,
 )
 
-PREFIX_BYTES = 5
+PREFIX_BYTES: Final = 5
 """A message starts with a compression flag (1 byte) and its length (4 bytes)."""
-_read_prefix: Callable[[bytes | bytearray, int], tuple[int, ...]] = Struct(">BI").unpack_from
+_read_prefix: Final[Callable[[bytes | bytearray, int], tuple[int, int]]] = Struct(">BI").unpack_from
 
 
 class RpcConnection(Protocol):
@@ -37,16 +37,6 @@ class RpcConnection(Protocol):
     def allow(self, stream_id: int, size: int) -> None: ...
 
     def remove(self, stream_id: int) -> None: ...
-
-
-def whole_message(data: bytes) -> bytes | None:
-    """Return the message if one frame's data is exactly one uncompressed message, as it is for
-    nearly every call. A frame is far below the size limit, so that needs no check.
-
-    Bypassing `Inbox` saves 12 to 20 % of the CPU time of a get.
-    """
-    length = len(data) - PREFIX_BYTES
-    return data[PREFIX_BYTES:] if length >= 0 and _read_prefix(data, 0) == (0, length) else None
 
 
 class MessageReader:
@@ -107,7 +97,7 @@ class MessageReader:
         end = self._offset = start + length
         if end == len(data):
             self._data, self._offset = b"", 0
-        message = bytes(data[start:end])
+        message = data[start:end] if isinstance(data, bytes) else bytes(data[start:end])
         return self._decompress(message) if compressed else message
 
     def __iter__(self) -> MessageReader:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import groupby
 from math import inf
+from typing import Final
 
 from esker.node.api.status import INTERNAL, ErrorStatus, MalformedMessage, RequestFailed
 from esker.node.server.grpc.messages import Inbox, RpcConnection
@@ -12,7 +13,7 @@ from esker.node.server.streams import Stream
 
 BACKLOG_BYTES = 64 << 10
 """With more unsent data than this, the stream is full until the client has read all of it."""
-_SHORT_BYTES = 1024
+_SHORT_BYTES: Final = 1024
 """Messages up to this size are joined with their neighbors."""
 
 

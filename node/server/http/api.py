@@ -23,7 +23,7 @@ from esker.node.api.status import (
 )
 from esker.node.kv.reader import response_bytes
 from esker.node.server.calls import UnaryCall
-from esker.node.server.connections import LINGER_SECONDS
+from esker.node.server.connections import LINGER_SECONDS, Exchange
 from esker.node.server.http.connection import HttpConnection
 from esker.node.server.http.request import BodyTooLarge, connection_of, credentials_of, read_body
 from esker.node.server.http.stream import JsonStream
@@ -83,7 +83,7 @@ class JsonApi:
         call = _JsonCall(route, connection, credentials)
         try:
             connection.begin(call)
-            calls.scheduler.run(connection.account, call.begin, calls, route, body)
+            calls.scheduler.run(connection.account, call.rpc.begin, calls, route, body)
             await call.finished
             if call.error is not None:
                 code = call.error.code
@@ -185,18 +185,18 @@ async def _read_frames(
     stream.abandon()
 
 
-class _JsonCall(UnaryCall):
+class _JsonCall(Exchange):
     """A unary RPC. Once `finished` resolves, the outcome is in `error`, `slices` or `body`.
 
     The response is encoded in the callback and not in the handler's task, because the scheduler
     cannot account for time spent in a task.
     """
 
-    __slots__ = ("_connection", "_route", "body", "error", "finished", "slices")
+    __slots__ = ("_connection", "_route", "body", "error", "finished", "rpc", "slices")
 
     def __init__(self, route: Route, connection: HttpConnection, credentials: Credentials) -> None:
         loop = asyncio.get_running_loop()
-        super().__init__(connection.account, credentials, self._encode, loop.time())
+        self.rpc = UnaryCall(connection.account, credentials, self._encode, loop.time())
         self._connection = connection
         self._route = route
         self.finished: asyncio.Future[None] = loop.create_future()
@@ -230,7 +230,7 @@ class _JsonCall(UnaryCall):
         return next(self.slices, None)
 
     def abandon(self) -> None:
-        super().abandon()
+        self.rpc.abandon()
         self.slices, self.body = None, b""
 
 

@@ -76,7 +76,7 @@ def check_etcd_file(path: str) -> None:
         for table in BUCKETS:
             for batch, _ in batches(_translated(opened, table)):
                 try:
-                    index.add(batch if table == KEY else ())
+                    index.add(batch if table == KEY else [])
                 except CorruptionError as error:
                     raise DamagedFile(error.reason) from error
 

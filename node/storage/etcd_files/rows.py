@@ -65,7 +65,8 @@ from esker.node.apply.schema import (
     lease_id_of,
 )
 from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.protobuf import reader, writer
+from esker.node.codec.protobuf import writer
+from esker.node.codec.protobuf_reader import reader
 from esker.raft.net.sockets import PeerUrl
 
 Row = tuple[bytes, bytes]

@@ -12,7 +12,8 @@ import grpc
 from esker.node.api import messages as m
 from esker.node.api.rpcs import RPCS
 from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.protobuf import reader, writer
+from esker.node.codec.protobuf import writer
+from esker.node.codec.protobuf_reader import reader
 
 TOKENS = ("first", "second", "third")
 HANG = object()

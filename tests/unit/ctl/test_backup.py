@@ -25,7 +25,8 @@ from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.__main__ import run
 from esker.mvcc.revision import row_key
-from esker.node.codec.protobuf import reader, writer
+from esker.node.codec.protobuf import writer
+from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease
 from esker.reporter import SILENT
 from tests.cluster.backups import keys_in

@@ -128,6 +128,18 @@ def test_a_shared_problem_is_reported_once(changed: dict[str, Any], check: str, 
     assert words in found.what + found.solution
 
 
+@pytest.mark.parametrize(
+    ("is_interpreted", "cpu_seconds", "expected"),
+    [(True, 108, [(Check.NOT_COMPILED, ADVICE)]), (True, 102, []), (False, 108, [])],
+)
+def test_only_a_busy_member_is_told_to_compile(
+    is_interpreted: bool, cpu_seconds: float, expected: list[object]
+) -> None:
+    members = three(is_interpreted=is_interpreted, cpu_seconds=cpu_seconds)
+    found = examine(*members, earlier={"cpu_seconds": 100})
+    assert [(each.check, each.severity) for each in found] == expected
+
+
 def test_a_disk_that_has_just_become_slow() -> None:
     now = {0.128: 10**6, 0.256: 10**6 + 20, inf: 10**6 + 20}
     (found,) = examine(*three(fsyncs=now), earlier={"fsyncs": dict.fromkeys(now, 10**6)})

@@ -240,7 +240,7 @@ def test_a_long_range_pauses_after_each_slice(store, short_slices):
     names = fill(store, 7)
     steps, result = walk(store.view().range_steps(*ALL))
     pair = bytes_of(result.kvs[:1])
-    assert steps == [Work(2 * pair, 2 * pair)] * 3 + [Work(pair, pair)]
+    assert [(each.done, each.kept) for each in steps] == [(2 * pair, 2 * pair)] * 3 + [(pair, pair)]
     assert (keys(result), result.count, result.more) == (names, 7, False)
 
 

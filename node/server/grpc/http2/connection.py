@@ -20,14 +20,15 @@ table after acknowledging that its size is 0 (section 4.3.1). It only misses the
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum
-from typing import Any, Final
+from typing import Final
 
 import hpack
-import msgspec
 
 from esker.node.runtime.memory import Account
 from esker.node.server.grpc.http2 import frames, headers
+from esker.node.server.grpc.http2.events import Data, Event, Headers, Reset
 from esker.node.server.grpc.http2.frames import (
     ACK,
     DATA,
@@ -51,42 +52,16 @@ from esker.node.server.grpc.http2.guard import Guard
 from esker.node.server.grpc.http2.headers import LIST_BYTES_MAX, HeaderParser, MalformedRequest
 from esker.node.server.grpc.http2.sender import Http2Stream, Sender
 
-CONNECTION_WINDOW = 4 << 20
+CONNECTION_WINDOW: Final = 4 << 20
 """The receive window of the connection. It is replenished as data arrives, so it only has to cover
 one round trip to a distant client.
 """
-WRITE_TIMEOUT_SECONDS = 60
+WRITE_TIMEOUT_SECONDS: Final = 60
 """How long a client may go without accepting any of a complete response."""
 
-_read_header = HEADER.unpack_from
-_PRIORITY_BYTES = 5
-_SHUTDOWN_PING = b"goodbye."
-
-
-class Headers(msgspec.Struct, frozen=True, gc=False):
-    """A new request. `head` is the parser's result, and `timeout` the value of `grpc-timeout`."""
-
-    stream: int
-    head: Any
-    timeout: bytes
-    ended: bool
-
-
-class Data(msgspec.Struct, frozen=True, gc=False):
-    """Part of a request body. With `ended`, it is the last part."""
-
-    stream: int
-    data: bytes
-    ended: bool
-
-
-class Reset(msgspec.Struct, frozen=True, gc=False):
-    """The stream is gone: the client has canceled it, or has violated the protocol on it."""
-
-    stream: int
-
-
-Event = Headers | Data | Reset
+_read_header: Final[Callable[[bytes, int], tuple[int, int, int]]] = HEADER.unpack_from
+_PRIORITY_BYTES: Final = 5
+_SHUTDOWN_PING: Final = b"goodbye."
 
 
 class _NeedData(Enum):

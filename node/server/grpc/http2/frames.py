@@ -7,18 +7,19 @@ from __future__ import annotations
 
 from enum import IntEnum
 from struct import Struct
+from typing import Final
 
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 """The first bytes from an HTTP/2 client. No HTTP/1.1 request starts this way."""
 
-HEADER = Struct(">IBI")
+HEADER: Final = Struct(">IBI")
 """`length << 8 | kind`, flags and stream ID. `struct` has no 3-byte integer."""
-HEADER_BYTES = HEADER.size
-FRAME_BYTES = 16384
+HEADER_BYTES: Final = HEADER.size
+FRAME_BYTES: Final = 16384
 """The default maximum payload. The server neither sends nor accepts larger frames."""
-DEFAULT_WINDOW = 65535
-WINDOW_MAX = 2**31 - 1
-_SETTING = Struct(">HI")
+DEFAULT_WINDOW: Final = 65535
+WINDOW_MAX: Final = 2**31 - 1
+_SETTING: Final = Struct(">HI")
 
 
 class Kind(IntEnum):
@@ -34,13 +35,14 @@ class Kind(IntEnum):
     CONTINUATION = 9
 
 
-DATA, HEADERS = int(Kind.DATA), int(Kind.HEADERS)
+DATA: Final = int(Kind.DATA)
+HEADERS: Final = int(Kind.HEADERS)
 """Plain integers for the hot path: looking up an enum member takes ten times as long."""
 
 END_STREAM = ACK = 0x1
-END_HEADERS = 0x4
-PADDED = 0x8
-WITH_PRIORITY = 0x20
+END_HEADERS: Final = 0x4
+PADDED: Final = 0x8
+WITH_PRIORITY: Final = 0x20
 
 
 class Setting(IntEnum):

@@ -6,13 +6,15 @@ not: ordinary clients send thousands in a burst, and neither costs more than the
 
 from __future__ import annotations
 
+from typing import Final
+
 from esker.node.server.grpc.http2.frames import ConnectionFailed, ErrorCode
 
-FRAMES_MAX = 1000
+FRAMES_MAX: Final = 1000
 """CONTINUATION, PRIORITY, empty and unknown frames per second. Sending data resets the count."""
-PINGS_MAX = 100
+PINGS_MAX: Final = 100
 """Pings per second. Sending data resets the count."""
-SETTINGS_MAX = 100
+SETTINGS_MAX: Final = 100
 """SETTINGS frames per second. Clients use them to tune their windows."""
 
 

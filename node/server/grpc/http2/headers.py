@@ -6,11 +6,11 @@ import logging
 import re
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 import hpack
-import msgspec
 from hpack.huffman_table import decode_huffman
+from mypy_extensions import mypyc_attr
 
 from esker.node.server.grpc.http2.frames import ConnectionFailed, ErrorCode
 
@@ -19,25 +19,26 @@ logging.getLogger("hpack").setLevel(logging.INFO)
 
 Fields = list[tuple[bytes, bytes]]
 
-LIST_BYTES_MAX = 64 << 10
+LIST_BYTES_MAX: Final = 64 << 10
 """The maximum size of a request's headers, as HTTP/2 measures it. gRPC clients send less than
 1 KiB plus their token.
 """
 
-_NAME = re.compile(rb"[^\x00-\x20A-Z:\x7f-\xff]+")
-_BAD_VALUE = re.compile(rb"[\x00\r\n]")
-_PSEUDO_HEADERS = frozenset([b":method", b":scheme", b":authority", b":path"])
-_CONNECTION_HEADERS = frozenset(
+_NAME: Final = re.compile(rb"[^\x00-\x20A-Z:\x7f-\xff]+")
+_BAD_VALUE: Final = re.compile(rb"[\x00\r\n]")
+_PSEUDO_HEADERS: Final = frozenset([b":method", b":scheme", b":authority", b":path"])
+_CONNECTION_HEADERS: Final = frozenset(
     [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"]
 )
-_THREE_SIZE_UPDATES = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x7f]){3}")
+_THREE_SIZE_UPDATES: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x7f]){3}")
 
-_TIMEOUT = b"grpc-timeout"
+_TIMEOUT: Final = b"grpc-timeout"
 _TIMEOUT_NAMES = (b"\x89\x9a\xca\xc8\xb2\x4d\x49\x4f\x6a\x7f", b"\x0c" + _TIMEOUT)
 """The encoded name `grpc-timeout`, with and without Huffman coding."""
-_LITERAL_PREFIXES = b"\x00\x10\x40"
+_LITERAL_PREFIXES: Final = b"\x00\x10\x40"
 """The first byte of a field whose name is a literal."""
-_CACHE_ENTRIES_MAX, _CACHED_BLOCK_BYTES_MAX = 4096, 1024
+_CACHE_ENTRIES_MAX: Final = 4096
+_CACHED_BLOCK_BYTES_MAX: Final = 1024
 """Together these bound the cache to about 12 MiB."""
 
 
@@ -45,7 +46,7 @@ class MalformedRequest(Exception):
     """The request violates RFC 9113, section 8. Its stream is reset."""
 
 
-class ParsedHeaders(msgspec.Struct, frozen=True):
+class ParsedHeaders(NamedTuple):
     """`head` is what the application's parser returned."""
 
     head: Any
@@ -109,6 +110,7 @@ def _validate_value(value: bytes) -> None:
         raise MalformedRequest("invalid field value")
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class HeaderParser:
     """Turns header blocks into parsed headers, with a cache that all connections share.
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable
-
-import msgspec
+from typing import Final
 
 from esker.node.runtime.memory import Account, Hold
 from esker.node.server.grpc.http2.frames import (
@@ -19,14 +18,14 @@ from esker.node.server.grpc.http2.frames import (
     frame,
 )
 
-WRITE_BYTES_MAX = 1 << 20
+WRITE_BYTES_MAX: Final = 1 << 20
 """The data in one write to the socket. The rest stays in its stream, where it is not copied."""
-_FRAME_COST = 2048
+_FRAME_COST: Final = 2048
 """A shorter backlog frame counts as this many bytes, because it takes as long to build."""
-_CHUNK_OVERHEAD_BYTES = 256
+_CHUNK_OVERHEAD_BYTES: Final = 256
 """The memory of a memoryview and its slot in a backlog."""
-_LAST = END_HEADERS | END_STREAM
-_EMPTY_TABLE = b"\x20"
+_LAST: Final = END_HEADERS | END_STREAM
+_EMPTY_TABLE: Final = b"\x20"
 """The HPACK instruction that sets the size of the header table to 0."""
 
 
@@ -48,7 +47,7 @@ class Backlog:
         self.trailers = b""
 
 
-class Http2Stream(msgspec.Struct, eq=False, gc=False):
+class Http2Stream:
     """An open stream.
 
     - `send_window`: can become negative when the client changes its settings.
@@ -56,13 +55,26 @@ class Http2Stream(msgspec.Struct, eq=False, gc=False):
     - `request_ended`, `response_ended`: END_STREAM has been received, or sent.
     """
 
-    id: int
-    send_window: int
-    request_ended: bool
-    remaining_length: int | None
-    receive_window: int = DEFAULT_WINDOW
-    response_ended: bool = False
-    backlog: Backlog | None = None
+    __slots__ = (
+        "backlog",
+        "id",
+        "receive_window",
+        "remaining_length",
+        "request_ended",
+        "response_ended",
+        "send_window",
+    )
+
+    def __init__(
+        self, id: int, send_window: int, request_ended: bool, remaining_length: int | None
+    ) -> None:
+        self.id = id
+        self.send_window = send_window
+        self.request_ended = request_ended
+        self.remaining_length = remaining_length
+        self.receive_window = DEFAULT_WINDOW
+        self.response_ended = False
+        self.backlog: Backlog | None = None
 
 
 class Sender:

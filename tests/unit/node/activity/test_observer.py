@@ -108,14 +108,14 @@ async def test_a_delay_before_raft_is_queue_time(
 async def test_slow_execution_has_its_own_threshold(
     member: LoneMember, clock: Clock, lines: Lines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    applier = member.parts.replica.applier
-    apply = applier.apply_normal
+    replica = member.parts.replica
+    apply = replica.apply_entry
 
     def slowly(*arguments: Any, **options: Any) -> Any:
         clock.now += 0.15
         return apply(*arguments, **options)
 
-    monkeypatch.setattr(applier, "apply_normal", slowly)
+    monkeypatch.setattr(replica, "apply_entry", slowly)
     await member.ask("/kv/put", PUT)
     assert [(line["raft"], line["apply"]) for line in lines("slow request")] == [("0ms", "150ms")]
 

@@ -146,7 +146,7 @@ def filled(writes: int) -> Store:
 async def test_history_is_read_without_delay() -> None:
     async with running(filled(3000)) as watches:
         revisions: list[int] = []
-        notices = watches.notices(WatchOptions(b"a", start_rev=1))
+        notices = watches.internal.notices(WatchOptions(b"a", start_rev=1))
         async with asyncio.timeout(5), contextlib.aclosing(notices):
             async for notice in notices:
                 revisions += [event.kv.mod_revision for event in notice.events]
@@ -160,7 +160,7 @@ async def test_no_history_is_read_while_a_snapshot_replaces_the_store() -> None:
     replica = replica_of(filled(10))
     replica.installing = True
     async with running(replica.store, replica=replica) as watches:
-        first = asyncio.ensure_future(watches.first(WatchOptions(b"a", start_rev=1)))
+        first = asyncio.ensure_future(watches.internal.first(WatchOptions(b"a", start_rev=1)))
         for _ in range(5):
             await asyncio.sleep(0)
         assert not first.done()
@@ -175,9 +175,9 @@ async def test_no_history_is_read_while_a_snapshot_replaces_the_store() -> None:
 async def test_waiting_for_an_event_after_a_revision() -> None:
     store = filled(3)
     async with running(store) as watches:
-        immediate = await watches.first(WatchOptions(b"a", start_rev=3))
+        immediate = await watches.internal.first(WatchOptions(b"a", start_rev=3))
         assert [event.kv.mod_revision for event in immediate.events] == [3, 4]
-        later = asyncio.ensure_future(watches.first(WatchOptions(b"a", start_rev=5)))
+        later = asyncio.ensure_future(watches.internal.first(WatchOptions(b"a", start_rev=5)))
         await asyncio.sleep(0)
         put(store, b"b")
         await asyncio.sleep(0)
@@ -186,10 +186,10 @@ async def test_waiting_for_an_event_after_a_revision() -> None:
         assert (await asyncio.wait_for(later, 5)).revision == 6
         store.compact(5)
         with pytest.raises(Compacted):
-            await watches.first(WatchOptions(b"a", start_rev=2))
+            await watches.internal.first(WatchOptions(b"a", start_rev=2))
         with pytest.raises(ValueError, match="range is empty"):
-            await watches.first(WatchOptions(b"b", b"a"))
-        waiting = asyncio.ensure_future(watches.first(WatchOptions(b"a")))
+            await watches.internal.first(WatchOptions(b"b", b"a"))
+        waiting = asyncio.ensure_future(watches.internal.first(WatchOptions(b"a")))
         await asyncio.sleep(0)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
@@ -198,13 +198,13 @@ async def test_waiting_for_an_event_after_a_revision() -> None:
 
 async def test_after_a_stop_no_part_of_the_member_waits_for_events() -> None:
     async with running(filled(3)) as watches:
-        waiting = asyncio.ensure_future(watches.first(WatchOptions(b"a")))
+        waiting = asyncio.ensure_future(watches.internal.first(WatchOptions(b"a")))
         await asyncio.sleep(0)
-        watches.stop()
+        watches.internal.stop()
         with pytest.raises(StoppedWaiting):
             await asyncio.wait_for(waiting, 5)
         with pytest.raises(StoppedWaiting):
-            await watches.first(WatchOptions(b"a"))
+            await watches.internal.first(WatchOptions(b"a"))
         assert watches.store.status()[:3] == (0, 0, 0)
 
 

@@ -189,7 +189,7 @@ async def test_shutdown_fails_waiting_clients_and_deletes_their_keys(
     first = await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(lease))
     await run_loop(after)
-    member.parts.watches.stop()
+    member.parts.watches.internal.stop()
     with pytest.raises(StoppedWaiting):
         await asyncio.wait_for(waiting, 1)
     await run_loop(ITERATIONS)
@@ -201,7 +201,7 @@ async def test_shutdown_fails_waiting_clients_and_deletes_their_keys(
 @pytest.mark.parametrize("stop_first", [True, False])
 async def test_a_client_that_leaves_while_the_member_stops(stop_first: bool) -> None:
     member, _, waiting = await holder_and_waiter()
-    for end in (member.parts.watches.stop, waiting.cancel)[:: 1 if stop_first else -1]:
+    for end in (member.parts.watches.internal.stop, waiting.cancel)[:: 1 if stop_first else -1]:
         end()
     await run_loop(ITERATIONS)
     assert waiting.cancelled()
@@ -219,7 +219,7 @@ async def test_a_member_that_stops_ends_the_streams_of_observers(led: bool) -> N
         await anext(leaders)
     following = asyncio.create_task(anext(leaders))
     await run_loop(ITERATIONS)
-    member.parts.watches.stop()
+    member.parts.watches.internal.stop()
     with pytest.raises(StoppedWaiting):
         await asyncio.wait_for(following, 1)
 
@@ -233,7 +233,7 @@ async def test_a_stopping_member_responds_to_waiting_clients(path: str) -> None:
     pending = asyncio.create_task(member.ask(path, {"name": "bQ=="}))
     while not member.parts.watches.store.status().streams:  # noqa: ASYNC110 (nothing tells it)
         await asyncio.sleep(0)
-    member.parts.watches.stop()
+    member.parts.watches.internal.stop()
     await member.client_port.stop(grace=3600)
     status, response = await pending
     assert status == 500

@@ -11,7 +11,7 @@ import pytest
 
 from esker.bbolt.reader import BboltFile
 from esker.mvcc.revision import is_tombstone
-from esker.node.codec.protobuf import reader
+from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.convert import (
     ConversionError,
     check_etcd_file,

@@ -1,0 +1,185 @@
+"""Decodes protobuf into the message classes of `node.api.messages`, in one pass.
+
+The protobuf library (upb) would need two more passes in Python: one to copy the fields, and one for
+the checks that it lacks. It has no limit on the number of fields, so 2 MB of empty nested messages
+take it 250 ms and 170 MB. It also ignores a known field with the wrong wire type, which etcd
+rejects. Otherwise the results are the same, as `tests/property/test_protobuf.py` checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from msgspec.structs import asdict
+
+from esker.node.api.fields import BOUNDS, Field, FieldKind, fields_of
+from esker.node.api.status import MalformedMessage
+
+FIELDS_MAX: Final = 50_000
+"""The maximum number of fields in a request, including nested ones. Decoding this many takes up to
+100 ms. A transaction reaches the limit at 5,000 to 8,000 puts.
+"""
+FIELDS_PER_TXN_OP: Final = 50
+"""The limit grows with `--max-txn-ops`. This covers a compare and one operation in each branch."""
+DEPTH_MAX: Final = 100
+"""The library's limit on nested messages, which allows 50 levels of transactions."""
+MALFORMED: Final = "unexpected EOF"
+"""etcd's error for invalid protobuf."""
+
+VARINT: Final = 0
+LENGTH_DELIMITED: Final = 2
+_FIXED_SIZES: Final = {1: 8, 5: 4}
+"""The sizes of the two fixed-size wire types, which the API does not use."""
+_NUMBER_MAX: Final = (1 << 29) - 1
+_VALUE_BITS: Final = 64
+_TAG_OR_SIZE_BITS: Final = 32
+
+
+def reader(message_type: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes], Any]:
+    """Return a function that decodes this message type or raises MalformedMessage.
+
+    Fields count toward `fields_max` in proportion to their cost: a nested message twice, and a long
+    varint such as a lease ID up to four times. The count never exceeds the length of the data.
+    """
+    schema = _schema_of(message_type)
+
+    def read(data: bytes) -> Any:
+        return _Parser(data, fields_max).message(schema, len(data), 0, {})
+
+    return read
+
+
+class _Schema:
+    """A message class, and its fields by number."""
+
+    def __init__(self, message_type: Any) -> None:
+        self.message_type = message_type
+        self.slots: dict[int, _Slot] = {}
+
+
+class _Slot:
+    """How to read one field. `displaces` names the other fields of its oneof."""
+
+    def __init__(self, field: Field, displaces: list[str]) -> None:
+        self.name = field.name
+        self.repeated = field.repeated
+        self.displaces = displaces
+        self.is_bool = field.kind is FieldKind.BOOL
+        self.is_string = field.kind is FieldKind.STRING
+        self.is_varint = self.is_bool or field.kind in BOUNDS
+        self.nested = _schema_of(field.of) if field.kind is FieldKind.MESSAGE else None
+        # An unknown enum value is passed on whole, for the service to reject.
+        is_unsigned = field.kind in (FieldKind.UINT32, FieldKind.UINT64)
+        self.lowest, self.highest = BOUNDS[field.kind if is_unsigned else FieldKind.INT64]
+
+    def value_of(self, number: int) -> object:
+        """Convert a varint, dropping the bits that the field's type lacks."""
+        if number > self.highest:
+            number = (number - self.lowest) % (self.highest - self.lowest + 1) + self.lowest
+        if self.is_bool:
+            return number != 0
+        return number
+
+
+_schemas: Final[dict[type, _Schema]] = {}
+
+
+def _schema_of(message_type: type) -> _Schema:
+    if message_type not in _schemas:
+        # Cache it before visiting the fields, because a transaction can contain transactions.
+        schema = _schemas[message_type] = _Schema(message_type)
+        fields = fields_of(message_type)
+        for field in fields:
+            others = [each.name for each in fields if field.oneof and each.oneof and each != field]
+            schema.slots[field.number] = _Slot(field, others)
+    return _schemas[message_type]
+
+
+class _Parser:
+    """Has read `_data` up to `_at`, and counted `_fields` in it."""
+
+    __slots__ = ("_at", "_data", "_fields", "_fields_max")
+
+    def __init__(self, data: bytes, fields_max: int) -> None:
+        self._data = data
+        self._fields_max = fields_max
+        self._at = self._fields = 0
+
+    def message(self, schema: _Schema, end: int, depth: int, values: dict[str, Any]) -> Any:
+        """Add the fields up to `end` to `values`, and return the message."""
+        while (start := self._at) < end:
+            tag = self._varint(end, _TAG_OR_SIZE_BITS)
+            wire_type, slot = tag & 7, schema.slots.get(tag >> 3)
+            # The value of a varint, or the size of anything else.
+            if wire_type == LENGTH_DELIMITED:
+                number = self._varint(end, _TAG_OR_SIZE_BITS)
+            elif wire_type == VARINT:
+                number = self._varint(end, _VALUE_BITS)
+            elif wire_type in _FIXED_SIZES and slot is None:
+                number = _FIXED_SIZES[wire_type]
+            else:
+                raise MalformedMessage(MALFORMED)
+            stop = self._at if wire_type == VARINT else self._at + number
+            if stop > end or not 0 < tag >> 3 <= _NUMBER_MAX:
+                raise MalformedMessage(MALFORMED)
+            self._count((self._at - start + 1) // 3 or 1)
+            if slot is None:
+                self._at = stop
+                continue
+            if slot.is_varint != (wire_type == VARINT):
+                self._packed(slot, stop, values)
+                continue
+            value = (
+                slot.value_of(number)
+                if slot.is_varint
+                else self._content(slot, stop, depth, values)
+            )
+            if slot.repeated:
+                values.setdefault(slot.name, []).append(value)
+            else:
+                for name in slot.displaces:
+                    values.pop(name, None)
+                values[slot.name] = value
+        return schema.message_type(**values)
+
+    def _content(self, slot: _Slot, end: int, depth: int, values: dict[str, Any]) -> object:
+        """Read bytes, a string or a nested message."""
+        if slot.nested is None:
+            data, self._at = self._data[self._at : end], end
+            # Escape invalid bytes instead of replacing them, so that passwords stay different.
+            return data.decode("utf-8", "backslashreplace") if slot.is_string else data
+        if depth >= DEPTH_MAX:
+            raise MalformedMessage(MALFORMED)
+        self._count(1)
+        # A message that occurs twice is merged.
+        earlier = None if slot.repeated else values.get(slot.name)
+        return self.message(slot.nested, end, depth + 1, {} if earlier is None else asdict(earlier))
+
+    def _packed(self, slot: _Slot, end: int, values: dict[str, Any]) -> None:
+        """Read a list of varints, the only field that may have a wire type other than its own."""
+        if not (slot.is_varint and slot.repeated):
+            raise MalformedMessage(MALFORMED)
+        self._count(end - self._at)
+        items = values.setdefault(slot.name, [])
+        while self._at < end:
+            items.append(slot.value_of(self._varint(end, _VALUE_BITS)))
+
+    def _count(self, fields: int) -> None:
+        self._fields += fields
+        if self._fields > self._fields_max:
+            raise MalformedMessage(f"the request has more than {self._fields_max} fields")
+
+    def _varint(self, end: int, bits: int) -> int:
+        """Read a varint that has no more bytes than a number of this width needs."""
+        at = self._at
+        value = shift = 0
+        while at < end and shift < bits:
+            byte: int = self._data[at]
+            at += 1
+            if byte < 128:
+                self._at = at
+                return value | byte << shift
+            value |= (byte & 127) << shift
+            shift += 7
+        raise MalformedMessage(MALFORMED)
