@@ -16,7 +16,7 @@ from typing import NoReturn
 from esker.backup.catalog import Catalog, Generation, Point, Span
 from esker.backup.continuity import advise_deletion, compare_with_snapshot, describe_epochs
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, DestinationError
+from esker.backup.errors import BackupError
 from esker.backup.files import (
     SNAPSHOTS,
     Auth,
@@ -45,6 +45,7 @@ PAUSE_SECONDS_MAX = 300.0
 """Failed snapshots, and those for changed users, are spaced out up to this. Each makes a member
 copy its database.
 """
+COMPARISON_ATTEMPTS = 3
 REMINDER_SECONDS = 600.0
 POLL_SECONDS = 0.1
 ABANDONED_SECONDS = 6 * 3600
@@ -72,6 +73,7 @@ class Keeper:
         self._base: File | None = None
         self._not_before, self._pause = 0.0, 1.0
         self._next_reminder = 0.0
+        self._failed_comparisons = 0
 
     def run(self) -> NoReturn:
         checked: tuple[str, Auth] | None = None
@@ -198,11 +200,14 @@ class Keeper:
         catalog = Catalog(self._destination, [generation], [generation])
         try:
             keys = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
-        except DestinationError:
-            raise
-        except BackupError as error:
+        except (BackupError, OSError) as error:
+            # If the old files stay unreadable, only a new snapshot makes the backup restorable.
+            self._failed_comparisons += 1
+            if self._failed_comparisons % COMPARISON_ATTEMPTS:
+                raise
             log.warning("the new snapshot cannot be compared with the backup: %s", error)
             return
+        self._failed_comparisons = 0
         if keys:
             self._status.contradicted = source.generation
             raise BackupError(

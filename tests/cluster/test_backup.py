@@ -590,6 +590,19 @@ def test_a_destination_that_fails_for_a_while(new_servers: NewServers, tmp_path:
     assert backup.log().count("destination failed") == 1
 
 
+def test_an_unreadable_snapshot_is_replaced(new_servers: NewServers, tmp_path: Path) -> None:
+    """The next one cannot be compared with it, and is needed all the more."""
+    cluster = new_servers(ESKER, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(cluster[0].client.put(b"key", b""))
+        (snapshot,) = Path(backup.destination).glob("*/snapshots/*")
+        (tmp_path / "unreadable").symlink_to("/proc/self/mem")  # Reading it fails with EIO.
+        (tmp_path / "unreadable").replace(snapshot)
+        ok("role", "add", "needs-a-snapshot", at=all_of(cluster))
+        wait_until("the next snapshot", lambda: backup.log().count("saved") == 2, 40)
+    assert "cannot be compared" in backup.log()
+
+
 def test_a_restart_does_not_hide_that_there_is_no_snapshot(
     new_servers: NewServers, tmp_path: Path
 ) -> None:
