@@ -27,7 +27,7 @@ from esker.node.space.advice import (
 PREFIX_FULL_FRACTION = 0.8
 LAG_MAX = 1000
 SLOW_FSYNC_SECONDS = 0.1
-BUSY_CORES = 0.5
+BUSY_CORES = 1 / 3
 BUSY_SECONDS_MIN = 2.0
 """In a shorter time, the work that `doctor` causes could make a member look busy."""
 QUOTA_MAX = 8 << 30
@@ -451,9 +451,9 @@ def _not_compiled(samples: Samples) -> Iterator[Problem]:
             Check.NOT_COMPILED,
             Severity.ADVICE,
             f"esker uses {max(busy.values()):.0%} of a core, and is not compiled.",
-            "The compiled build needs about a third less CPU. Use the image, or run"
-            " `ESKER_COMPILE=1 pip install .` in esker's source, with the member's pip. Then"
-            " restart one member at a time.",
+            "The compiled build needs about a third less CPU. Use the image, or install a C"
+            " compiler and run `ESKER_COMPILE=1 pip install .` in esker's source, with the member's"
+            " pip. Then restart one member at a time.",
             list(busy),
         )
 

@@ -103,7 +103,7 @@ class PageFile:
         return self._rows(self.tables[table], 0)
 
     def batches(self, table: str) -> Iterator[list[Row]]:
-        """Like `rows`, but in lists that end with a page or a large value."""
+        """Like `rows`, but in lists that end with a page, or after about _READ_BYTES."""
         return self._batches(self.tables[table], 0, 0)
 
     def check_free_list(self) -> None:
@@ -160,6 +160,7 @@ class PageFile:
                 continue
             rows += len(offsets)
             batch: list[Row] = []
+            batch_bytes = 0
             for offset in offsets:
                 size, flags, key_size = _unpack_node(page, offset)
                 start = offset + 8 + key_size
@@ -176,9 +177,10 @@ class PageFile:
                     raise CorruptionError(f"the keys in page {number} are out of order")
                 last = key
                 batch.append((key, value))
-                if size > _READ_BYTES:
+                batch_bytes += size
+                if batch_bytes >= _READ_BYTES:
                     yield batch
-                    batch = []
+                    batch, batch_bytes = [], 0
             yield batch
         found = (counts[_BRANCH], counts[_LEAF], counts[_OVERFLOW], rows)
         if found != tree[3:7] or bool(rows) != bool(tree.depth):

@@ -147,14 +147,21 @@ class _Parser:
         """Read bytes, a string or a nested message."""
         if slot.nested is None:
             data, self._at = self._data[self._at : end], end
-            # Escape invalid bytes instead of replacing them, so that passwords stay different.
-            return data.decode("utf-8", "backslashreplace") if slot.is_string else data
+            return self._string(data) if slot.is_string else data
         if depth >= DEPTH_MAX:
             raise MalformedMessage(MALFORMED)
         self._count(1)
         # A message that occurs twice is merged.
         earlier = None if slot.repeated else values.get(slot.name)
         return self.message(slot.nested, end, depth + 1, {} if earlier is None else asdict(earlier))
+
+    def _string(self, data: bytes) -> str:
+        """Escape invalid bytes instead of replacing them, so that passwords stay different."""
+        try:
+            return data.decode()
+        except UnicodeDecodeError:
+            self._count(len(data))  # Escaping a byte takes about as long as reading a field.
+            return data.decode("utf-8", "backslashreplace")
 
     def _packed(self, slot: _Slot, end: int, values: dict[str, Any]) -> None:
         """Read a list of varints, the only field that may have a wire type other than its own."""

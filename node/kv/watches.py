@@ -23,7 +23,7 @@ from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
 from esker.node.kv.internal_watches import InternalWatches
 from esker.node.replication.replica import Replica
-from esker.node.runtime.feature import Feature
+from esker.node.runtime.feature import Feature, run_together
 from esker.node.runtime.memory import Account, Hold
 from esker.node.runtime.scheduler import Scheduler
 
@@ -190,9 +190,7 @@ class Watches(Feature):
 
     async def run(self) -> None:
         """Read history for slow watchers and send progress notifications, until canceled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._catch_up())
-            tasks.create_task(self._notify_progress())
+        await run_together(self._catch_up(), self._notify_progress())
 
     def metrics(self) -> Iterator[Metric]:
         name, watches = "etcd_debugging_mvcc_", self.store.status()

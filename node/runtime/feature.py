@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Coroutine, Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -25,3 +26,10 @@ class Feature:
     def metrics(self) -> Iterable[Metric]:
         """Return the current values for /metrics. Called on each scrape."""
         return ()
+
+
+async def run_together(*jobs: Coroutine[None, None, None]) -> None:
+    """Run jobs in a task group, which a compiled feature must not do itself."""
+    async with asyncio.TaskGroup() as tasks:
+        for job in jobs:
+            tasks.create_task(job)

@@ -12,10 +12,8 @@ it, and the stream stays open.
 
 from __future__ import annotations
 
-import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
@@ -28,17 +26,17 @@ from esker.node.activity.call_log import Abandoned
 from esker.node.api.messages import EmptyMessage
 from esker.node.api.rpcs import Kind
 from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
-from esker.node.apply.requests import Caller
 from esker.node.codec.json_text import split_messages
 from esker.node.runtime.memory import Account
 from esker.node.server.calls import Calls
 from esker.node.server.connections import WRITE_TIMEOUT_SECONDS, Exchange
+from esker.node.server.response_session import ResponseSession
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Session
 from esker.node.services.watch import WatchSession
 
 if TYPE_CHECKING:
-    from esker.node.runtime.callbacks import Cancel
+    pass
 
 STREAM_BYTES: Final = 6144
 """The memory of an open stream, including a few small responses."""
@@ -123,7 +121,7 @@ class Stream(Exchange, ABC):
                 self._calls.needing_leader[self] = None
                 credentials = credentials._replace(needs_leader=False)
             if route.method.rpc.kind is Kind.SERVER_STREAM:
-                self._session = _Responses(self, self._calls, route, credentials)
+                self._session = ResponseSession(self, self._calls, route, credentials)
             else:
                 self._session = route.method.handler(self, credentials)
             if isinstance(self._session, WatchSession):
@@ -307,55 +305,6 @@ class Stream(Exchange, ABC):
     @abstractmethod
     def _detach(self) -> None:
         """Remove this stream, which has ended, from its connection."""
-
-
-class _Responses:
-    """The session of a server-streaming RPC: sends the responses that it yields."""
-
-    def __init__(self, sink: Stream, calls: Calls, route: Route, credentials: Credentials) -> None:
-        self._sink = sink
-        self._calls = calls
-        self._route = route
-        self._credentials = credentials
-        self._resumed = asyncio.Event()
-        self._cancel: Cancel | None = None
-
-    def receive(self, request: Any) -> None:
-        if self._cancel is None:
-            method = self._route.method
-            method.check(request)
-            caller = self._calls.gate.admit(method.rpc.access, self._credentials)
-            responses = method.handler(request, caller)
-            self._cancel = self._calls.spawn(self._send_all(responses, caller), self._ended)
-
-    async def _send_all(self, responses: AsyncGenerator[Any, None], caller: Caller) -> None:
-        is_admitted = caller is not None
-        async with aclosing(responses):
-            async for response in responses:
-                if not is_admitted:
-                    # A lagging member may have installed a state with authentication since the
-                    # request arrived, and a snapshot would be a copy of that state.
-                    self._calls.gate.admit(self._route.method.rpc.access, self._credentials)
-                    is_admitted = True
-                self._sink.send([response])
-                while self._sink.full:
-                    self._resumed.clear()
-                    await self._resumed.wait()
-
-    def _ended(self, result: object) -> None:
-        self._sink.finish(result if isinstance(result, Exception) else None)
-
-    def end_of_input(self) -> None:
-        """Call the method with an empty request if the client has sent none."""
-        if self._cancel is None:
-            self.receive(self._route.decode(b""))
-
-    def resume(self) -> None:
-        self._resumed.set()
-
-    def close(self) -> None:
-        if self._cancel is not None:
-            self._cancel()
 
 
 class _NoSession:

@@ -147,8 +147,7 @@ class WalQueue:
         if self._deferred:
             self.submit(WalJob(self._hard_state), lambda: None, sync=True)
         try:
-            async with asyncio.timeout(FLUSH_SECONDS):
-                await self._idle.wait()
+            await asyncio.wait_for(self._idle.wait(), FLUSH_SECONDS)
         except TimeoutError:
             log.error("WAL write stalled for %.0f s; shutting down without it", FLUSH_SECONDS)
 

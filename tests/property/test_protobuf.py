@@ -262,3 +262,9 @@ def test_invalid_utf8_is_escaped() -> None:
         sized(1, b"a\xff") + sized(2, b"\xfe")
     )
     assert (request.name, request.password) == ("a\\xff", "\\xfe")
+
+
+@pytest.mark.parametrize(("size", "count"), [(2_000_000, 1), (40, 40_000)])
+def test_escaping_counts_toward_the_limit(size: int, count: int) -> None:
+    with pytest.raises(MalformedMessage, match="more than"):
+        protobuf_reader.reader(messages.AuthenticateRequest)(sized(1, b"\xff" * size) * count)

@@ -1,0 +1,67 @@
+"""The session of a server-streaming RPC."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any
+
+from esker.node.apply.requests import Caller
+from esker.node.server.calls import Calls
+from esker.node.server.routes import Route
+from esker.node.services.methods import Credentials
+
+if TYPE_CHECKING:
+    from esker.node.runtime.callbacks import Cancel
+
+from esker.node.services.methods import Sink
+
+
+class ResponseSession:
+    """Calls the method with the first request, and sends the responses that it yields."""
+
+    def __init__(self, sink: Sink, calls: Calls, route: Route, credentials: Credentials) -> None:
+        self._sink = sink
+        self._calls = calls
+        self._route = route
+        self._credentials = credentials
+        self._resumed = asyncio.Event()
+        self._cancel: Cancel | None = None
+
+    def receive(self, request: Any) -> None:
+        if self._cancel is None:
+            method = self._route.method
+            method.check(request)
+            caller = self._calls.gate.admit(method.rpc.access, self._credentials)
+            responses = method.handler(request, caller)
+            self._cancel = self._calls.spawn(self._send_all(responses, caller), self._ended)
+
+    async def _send_all(self, responses: AsyncGenerator[Any, None], caller: Caller) -> None:
+        is_admitted = caller is not None
+        async with aclosing(responses):
+            async for response in responses:
+                if not is_admitted:
+                    # A lagging member may have installed a state with authentication since the
+                    # request arrived, and a snapshot would be a copy of that state.
+                    self._calls.gate.admit(self._route.method.rpc.access, self._credentials)
+                    is_admitted = True
+                self._sink.send([response])
+                while self._sink.full:
+                    self._resumed.clear()
+                    await self._resumed.wait()
+
+    def _ended(self, result: object) -> None:
+        self._sink.finish(result if isinstance(result, Exception) else None)
+
+    def end_of_input(self) -> None:
+        """Call the method with an empty request if the client has sent none."""
+        if self._cancel is None:
+            self.receive(self._route.decode(b""))
+
+    def resume(self) -> None:
+        self._resumed.set()
+
+    def close(self) -> None:
+        if self._cancel is not None:
+            self._cancel()
