@@ -14,12 +14,12 @@ from esker.node.api.errors import StoppedWaiting
 
 class InternalWatches:
     """`open_stream(on_ready)` opens a stream for the current task's client. `_waiting` wakes each
-    running call of `notices`.
+    running call of `notices`. It is ordered, or a simulation would depend on memory addresses.
     """
 
     def __init__(self, open_stream: Callable[[Callable[[], None]], WatchStream]) -> None:
         self._open_stream = open_stream
-        self._waiting: set[asyncio.Event] = set()
+        self._waiting: dict[asyncio.Event, None] = {}
         self._stopping = False
 
     async def notices(self, *watchers: WatchOptions) -> AsyncGenerator[Notice, None]:
@@ -30,7 +30,7 @@ class InternalWatches:
         """
         ready = asyncio.Event()
         stream = self._open_stream(ready.set)
-        self._waiting.add(ready)
+        self._waiting[ready] = None
         try:
             for options in watchers:
                 stream.watch(options)
@@ -45,7 +45,7 @@ class InternalWatches:
                             yield response.notice
             raise StoppedWaiting
         finally:
-            self._waiting.discard(ready)
+            del self._waiting[ready]
             stream.close()
 
     async def first(self, *watchers: WatchOptions) -> Notice:
