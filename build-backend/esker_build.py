@@ -31,7 +31,7 @@ from setuptools.build_meta import *  # noqa: F403 - the hooks that need no chang
 from setuptools.command.build_ext import build_ext
 
 PURE_ADVICE = "To install esker as pure Python, which is slower, set ESKER_COMPILE=0."
-JOBS_MAX = 8
+JOBS = min(8, os.cpu_count() or 1)
 """Each compiler process takes up to 200 MB, and a container sees all the cores of its host."""
 
 
@@ -129,11 +129,11 @@ class BuildExtensions(build_ext):
         compile_serially = self.compiler.compile
 
         def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
-            with ThreadPoolExecutor(min(JOBS_MAX, os.cpu_count() or 1)) as pool:
+            with ThreadPoolExecutor(JOBS) as pool:
                 return list(pool.map(lambda each: compile_serially([each], **options)[0], sources))
 
         self.compiler.compile = compile_in_parallel
-        self.parallel = min(JOBS_MAX, os.cpu_count() or 1)
+        self.parallel = JOBS
         try:
             super().build_extensions()
         except Exception:

@@ -24,7 +24,8 @@ from mypy_extensions import mypyc_attr
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.mvcc.revision import decode_row_key, is_tombstone
-from esker.mvcc.row_loops import join_kvs, varint
+from esker.mvcc.row_loops import join_kvs
+from esker.mvcc.varint import write_varint
 
 _HEAD: Final = struct.Struct(">qqqBIBB")
 HEAD_BYTES: Final = _HEAD.size
@@ -46,7 +47,7 @@ class _Varints(dict[int, bytes]):
     def __missing__(self, number: int) -> bytes:
         if len(self) >= _CACHED_MAX:
             self.clear()
-        self[number] = encoded = self._tag + varint(number)
+        self[number] = encoded = self._tag + write_varint(number)
         return encoded
 
 

@@ -14,6 +14,8 @@ from importlib import import_module
 
 from google_crc32c import value as crc32c
 
+from esker.mvcc.varint import write_varint
+
 INTACT = 0x48674BC7
 """The CRC-32C of any bytes that end in their own CRC-32C."""
 
@@ -47,18 +49,7 @@ def join_kvs(rows: list[bytes], skip: int) -> bytes:
 def _kvs_tag(size: int) -> bytes:
     if size < 0:
         raise ValueError("a row is too short")
-    return b"\x12" + varint(size)
-
-
-def varint(number: int) -> bytes:
-    """Encode a protobuf int64."""
-    number &= (1 << 64) - 1
-    encoded = bytearray()
-    while number > 127:
-        encoded.append(number & 127 | 128)
-        number >>= 7
-    encoded.append(number)
-    return bytes(encoded)
+    return b"\x12" + write_varint(size)
 
 
 IN_PYTHON = (row_keys, all_intact, sum_checksums, join_kvs)

@@ -39,15 +39,3 @@ def writer(message_type: type) -> Callable[[Any], bytes]:
 
         _writers[message_type] = write
     return _writers[message_type]
-
-
-def write_varint(value: int) -> bytes:
-    """Encode a non-negative integer as a varint. The library has no public function for this."""
-    if value < 128:
-        return value.to_bytes()
-    encoded = bytearray()
-    while value > 127:
-        encoded.append(value & 127 | 128)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)

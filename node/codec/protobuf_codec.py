@@ -17,6 +17,7 @@ from esker.mvcc import kv
 from esker.mvcc.pairs import StoredPairs, kv_slices
 from esker.mvcc.record import join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
+from esker.mvcc.varint import write_varint
 from esker.node.api.fields import fields_of, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
@@ -37,7 +38,7 @@ from esker.node.codec.long_responses import (
     is_long,
     list_slices,
 )
-from esker.node.codec.protobuf import write_varint, writer
+from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, LENGTH_DELIMITED, reader
 
 _CACHED_HEADERS: Final = 64

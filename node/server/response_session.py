@@ -5,17 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from esker.node.apply.requests import Caller
+from esker.node.runtime.callbacks import Cancel
 from esker.node.server.calls import Calls
 from esker.node.server.routes import Route
-from esker.node.services.methods import Credentials
-
-if TYPE_CHECKING:
-    from esker.node.runtime.callbacks import Cancel
-
-from esker.node.services.methods import Sink
+from esker.node.services.methods import Credentials, Sink
 
 
 class ResponseSession:

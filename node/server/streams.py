@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
@@ -34,9 +34,6 @@ from esker.node.server.response_session import ResponseSession
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Session
 from esker.node.services.watch import WatchSession
-
-if TYPE_CHECKING:
-    pass
 
 STREAM_BYTES: Final = 6144
 """The memory of an open stream, including a few small responses."""

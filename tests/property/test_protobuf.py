@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.mvcc.kv import KeyValue
+from esker.mvcc.varint import write_varint
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
@@ -195,7 +196,7 @@ def test_nesting_has_the_limit_of_the_library(levels: int, innermost: bytes) -> 
 @st.composite
 def varint(draw: st.DrawFn, number: int) -> bytes:
     """A varint, sometimes padded with redundant bytes."""
-    text = protobuf.write_varint(number)
+    text = write_varint(number)
     for _ in range(draw(st.integers(0, 2 if len(text) < 4 else 0))):
         text = text[:-1] + bytes([text[-1] | 128, 0])
     return text
@@ -225,7 +226,7 @@ def test_unknown_fields_and_long_numbers_are_read_as_by_google(fields: list[byte
 
 
 def sized(number: int, content: bytes) -> bytes:
-    return protobuf.write_varint(number << 3 | 2) + protobuf.write_varint(len(content)) + content
+    return write_varint(number << 3 | 2) + write_varint(len(content)) + content
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import gzip
 
 import pytest
 
+from esker.mvcc.varint import write_varint
 from esker.node.api import messages as m
-from esker.node.codec.protobuf import write_varint
 from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
