@@ -81,10 +81,7 @@ class Keeper:
         while True:
             time.sleep(POLL_SECONDS)
             source = self._status.source
-            if source is None or source.generation in (
-                self._status.damaged,
-                self._status.contradicted,
-            ):
+            if source is None or source.generation in (self._status.damaged, *self._status.doubts):
                 continue
             if (source.generation, source.auth) == checked and time.monotonic() < next_check:
                 continue
@@ -190,9 +187,11 @@ class Keeper:
         raise BackupError(f"the watch on {source.endpoint} was interrupted meanwhile")
 
     def _check_follows(self, source: Source, snapshot: BboltFile, revision: int) -> None:
-        """Raise BackupError and end the epoch if the snapshot differs from the backup.
+        """Raise BackupError unless the snapshot equals the backup.
 
-        It would make the earlier files expire, and they may have keys that the cluster has lost.
+        It would make the earlier files expire, and they may have keys that the cluster has lost. A
+        difference ends the epoch, and so do repeated failures to compare: if the old files stay
+        unreadable, only a new snapshot makes the backup restorable.
         """
         generation = Generation.read(self._destination, source.generation)
         if generation.plan(revision) is None:
@@ -201,19 +200,17 @@ class Keeper:
         try:
             keys = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
         except (BackupError, OSError) as error:
-            # If the old files stay unreadable, only a new snapshot makes the backup restorable.
             self._failed_comparisons += 1
-            if self._failed_comparisons % COMPARISON_ATTEMPTS:
+            if self._failed_comparisons < COMPARISON_ATTEMPTS:
                 raise
-            log.warning("the new snapshot cannot be compared with the backup: %s", error)
-            return
+            doubt = f"cannot be compared with the backup ({error})"
+        else:
+            doubt = _describe_difference(keys) if keys else ""
         self._failed_comparisons = 0
-        if keys:
-            self._status.contradicted = source.generation
-            raise BackupError(
-                f"at revision {revision}, {len(keys)} keys differ from the backup, such as"
-                f" {quoted(min(keys))}"
-            )
+        if doubt:
+            reason = f"the snapshot at revision {revision} {doubt}"
+            self._status.doubts[source.generation] = reason
+            raise BackupError(reason)
 
     def _choose_member(self, source: Source) -> str:
         """Prefer a follower, if it has the same leader as the member that is being watched."""
@@ -224,6 +221,10 @@ class Keeper:
         )
         is_same_cluster = chosen.header.cluster_id == watched.header.cluster_id
         return endpoint if is_same_cluster and chosen.leader == watched.leader else source.endpoint
+
+
+def _describe_difference(keys: set[bytes]) -> str:
+    return f"differs from the backup in {len(keys)} keys, such as {quoted(min(keys))}"
 
 
 def _is_complete(generation: Generation, base: File | None, revision: int) -> bool:

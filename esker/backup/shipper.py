@@ -236,8 +236,8 @@ class Shipper:
                 self._upload()
             header = self._probe(member)
             _check_header(chain, header)
-            if self._status.contradicted == chain.generation:
-                raise WentBackwards("the cluster's snapshot differs from the backup")
+            if reason := self._status.doubts.get(chain.generation):
+                raise WentBackwards(reason)
             if self._status.damaged == chain.generation:
                 raise HistoryBroken(f"{self._destination.url} has lost files of {chain.generation}")
 

@@ -34,13 +34,13 @@ class Source:
 
 @dataclass(eq=False)
 class Status:
-    """The keeper writes `snapshot`, `damaged`, `contradicted` and `epochs`, and the shipper the
-    rest. Times are Unix seconds.
+    """The keeper writes `snapshot`, `damaged`, `doubts` and `epochs`, and the shipper the rest.
+    Times are Unix seconds.
 
     - `source`: the current watch, once it has caught up.
     - `snapshot`: the newest snapshot of the generation that was last looked at.
     - `damaged`: the last generation that was found to have lost files.
-    - `contradicted`: the last generation from which a new snapshot differed.
+    - `doubts`: why a new snapshot may not follow from a generation, by generation.
     - `epochs`: how many the destination has.
     - `backed_up_at`, `revision`: the latest point that can be restored, or the start time.
     - `rounds`: how often the watch was found up to date.
@@ -51,7 +51,7 @@ class Status:
     source: Source | None = None
     snapshot: File | None = None
     damaged: str = ""
-    contradicted: str = ""
+    doubts: dict[str, str] = field(default_factory=dict)
     epochs: int = 1
     backed_up_at: float = field(default_factory=time.time)
     revision: int = 0

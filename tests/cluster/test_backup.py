@@ -11,9 +11,9 @@ import shutil
 import signal
 import stat
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -332,9 +332,24 @@ def test_a_cluster_that_starts_from_an_old_copy(
         assert done.code == 1 and "choose one with --generation" in done.err
 
 
-@pytest.mark.parametrize("other_key", [b"other", b"lost"])
+@contextmanager
+def unreadable_snapshot(destination: str) -> Iterator[None]:
+    """Make reads of the newest snapshot fail with EIO. If it is deleted meanwhile, it stays so."""
+    path = Path(destination, Catalog.read(destination).generations[-1].snapshots[-1].name)
+    content, link = path.read_bytes(), Path(destination).with_name("unreadable")
+    link.symlink_to("/proc/self/mem")
+    link.replace(path)
+    yield
+    if path.is_symlink():
+        path.unlink()
+        path.write_bytes(content)
+
+
+@pytest.mark.parametrize(
+    ("other_key", "readable"), [(b"other", True), (b"lost", True), (b"other", False)]
+)
 def test_a_cluster_that_is_reverted_without_a_restart(
-    new_servers: NewServers, tmp_path: Path, other_key: bytes
+    new_servers: NewServers, tmp_path: Path, other_key: bytes, readable: bool
 ) -> None:
     """As with a virtual machine. Its uptime, its term and the backup's last revision all fit."""
     cluster, reverted = new_servers(ESKER, 1).start(), new_servers(ESKER, 1)
@@ -348,8 +363,11 @@ def test_a_cluster_that_is_reverted_without_a_restart(
         backup.wait_for(cluster[0].client.put(b"heartbeat", b""))
         wait_until("some snapshots", lambda: backup.log().count("saved") > 2)
     snapshots = backup.log().count("saved")
-    with new_backup(tmp_path, reverted, "--snapshot-interval=1s", "--retention=1s") as backup:
-        wait_until("the retention", lambda: backup.log().count("saved") > snapshots + 3)
+    with (
+        nullcontext() if readable else unreadable_snapshot(backup.destination),
+        new_backup(tmp_path, reverted, "--snapshot-interval=1s", "--retention=1s") as backup,
+    ):
+        wait_until("the retention", lambda: backup.log().count("saved") > snapshots + 3, 40)
 
     oldest = Catalog.read(backup.destination).generations[0].name
     undo = "undo", "lost", "--to=3", "--backup", backup.destination, "--generation", oldest
@@ -595,11 +613,17 @@ def test_an_unreadable_snapshot_is_replaced(new_servers: NewServers, tmp_path: P
     cluster = new_servers(ESKER, 1).start()
     with new_backup(tmp_path, cluster) as backup:
         backup.wait_for(cluster[0].client.put(b"key", b""))
-        (snapshot,) = Path(backup.destination).glob("*/snapshots/*")
-        (tmp_path / "unreadable").symlink_to("/proc/self/mem")  # Reading it fails with EIO.
-        (tmp_path / "unreadable").replace(snapshot)
-        ok("role", "add", "needs-a-snapshot", at=all_of(cluster))
-        wait_until("the next snapshot", lambda: backup.log().count("saved") == 2, 40)
+        at, verify = all_of(cluster), ("backup", "verify", backup.destination)
+        with unreadable_snapshot(backup.destination):
+            ok("role", "add", "needs-a-snapshot", at=at)
+            wait_until("the next snapshot", lambda: backup.log().count("saved") == 2, 40)
+            *_, restore, delete = commands_in(backup.log())
+            assert restore[:2] == ["backup", "restore"]
+            choices = run(*restore[:-1], str(tmp_path / "restored.db"), at="")
+            assert choices.code == 1 and "Input/output error" in choices.err
+            ok(*commands_in(choices.err)[-1], at="")
+            ok(*delete, at="", stdin="y\n")
+        ok(*verify, at=at)
     assert "cannot be compared" in backup.log()
 
 
