@@ -219,9 +219,11 @@ class PageFile:
         self._used[first:end] = b"\1" * count
 
     def _read(self, offset: int, size: int) -> bytes:
+        if size > _READ_BYTES:
+            return _read_at(self._fd, offset, size, size)
         start = offset - self._buffer_start
         if start < 0 or start + size > len(self._buffer):
-            self._buffer = _read_at(self._fd, offset, size, max(size, _READ_BYTES))
+            self._buffer = _read_at(self._fd, offset, size, _READ_BYTES)
             self._buffer_start, start = offset, 0
         return self._buffer[start : start + size]
 
