@@ -8,8 +8,9 @@ The data is a list of groups, each in the form that `bench_kubernetes --json` wr
      "rows": [{"name": "...", "unit": "ms", "esker": 1.5, "etcd": 2.0}]}
 
 `better` is "lower" or "higher", and a row can override it. A bar shows how many times better esker
-is, so a win always points to the right. Rows with a zero, such as the number of elections, have no
-ratio and are left out, as are those about the load generator and the one compaction request.
+is, so a win always points to the right. If a row also has an `interpreted` figure, a dot shows that
+build. Rows with a zero, such as the number of elections, have no ratio and are left out, as are
+those about the load generator and the one compaction request.
 """
 
 from __future__ import annotations
@@ -28,36 +29,34 @@ TICKS = (0.01, 0.03, 0.1, 0.25, 0.5, 1, 2, 4, 10, 30, 100)
 
 
 class Bar(NamedTuple):
-    """`gain` is above 1 where esker is better."""
+    """`gains` has esker's, then the interpreted build's if known. Above 1, esker is better."""
 
     name: str
-    gain: float
-    figures: str
-
-
-def _figure(value: float) -> str:
-    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    gains: list[float]
 
 
 def bars(group: dict[str, Any]) -> list[Bar]:
     found = []
     for row in group["rows"]:
-        esker, etcd = row["esker"], row["etcd"]
-        if esker and etcd and not row["name"].startswith(("generator", "compaction")):
-            gains = {"higher": esker / etcd, "lower": etcd / esker}
-            figures = f"{_figure(esker)} / {_figure(etcd)} {row['unit']}"
-            found.append(Bar(row["name"], gains[row.get("better", group["better"])], figures))
+        figures = [row[build] for build in ("esker", "interpreted") if build in row]
+        etcd = row["etcd"]
+        if all(figures) and etcd and not row["name"].startswith(("generator", "compaction")):
+            higher_is_better = row.get("better", group["better"]) == "higher"
+            gains = [each / etcd if higher_is_better else etcd / each for each in figures]
+            found.append(Bar(row["name"], gains))
     return found
 
 
 def _draw_group(axes: Any, title: str, rows: list[Bar]) -> None:
-    for y, (_, gain, figures) in enumerate(rows):
+    for y, row in enumerate(rows):
+        gain, *interpreted = row.gains
         axes.barh(y, gain - 1, left=1, height=0.68, color=WIN if gain >= 1 else LOSS)
-        side, align = (3, "left") if gain >= 1 else (-3, "right")
-        place = {"textcoords": "offset points", "va": "center"}
-        axes.annotate(f"{gain:.2f}", (gain, y), (side, 0), ha=align, **place)
-        axes.annotate(figures, (1, y), (6, 0), xycoords=("axes fraction", "data"), **place)
-    axes.annotate("esker / etcd", (1, 1), (6, 6), "axes fraction", "offset points", weight="bold")
+        for each in interpreted:
+            axes.plot(each, y, "o", color=INK, markeredgecolor="white")
+        label = " / ".join(f"{each:.2f}" for each in row.gains)
+        axes.annotate(
+            label, (1, y), (6, 0), ("axes fraction", "data"), "offset points", va="center"
+        )
     axes.set_yticks(range(len(rows)), [row.name for row in rows])
     axes.set_ylim(len(rows) - 0.4, -0.6)
     axes.set_title(title, weight="bold", fontsize=10)
@@ -73,13 +72,14 @@ def draw(groups: list[dict[str, Any]], picture: Path) -> None:
 
     panels = [bars(group) for group in groups]
     heights = [len(rows) for rows in panels]
-    gains = [row.gain for rows in panels for row in rows]
-    low, high = min(*gains, 0.8) / 1.5, max(*gains, 1.5) * 1.5
+    gains = [gain for rows in panels for row in rows for gain in row.gains]
+    low, high = min(*gains, 0.8) / 1.1, max(*gains, 1.5) * 1.1
     with rc_context({"font.size": 9, "text.color": INK, "svg.hashsalt": "esker"}):
         figure = Figure((9, ROW_INCHES * sum(heights) + 0.7 * len(panels)), layout="constrained")
         grid = figure.subplots(len(panels), sharex=True, squeeze=False, height_ratios=heights)
         for (axes,), group, rows in zip(grid, groups, panels, strict=True):
             _draw_group(axes, group["title"], rows)
+        figure.suptitle("Bars: the compiled build. Dots: the interpreted build.", fontsize=10)
         last = grid[-1][0]
         last.set_xscale("log")
         last.set_xticks(TICKS, [f"{tick:g}" for tick in TICKS])
