@@ -1,14 +1,14 @@
 """Measures esker's CPU time per Kubernetes request, and derives how many nodes one core carries.
 
-    python -m tests.bench.bench_kubernetes_sizing [--scale F] [--seconds N]
+    python -m tests.bench.bench_kubernetes_sizing [--scale F] [--seconds N] [--rate N]
 
 The cluster, the watches and the mix are those of bench_kubernetes.py, with the real intervals. Each
 kind of request runs alone for `--seconds`, spread over three members. Its cost is the CPU time of a
 member, less the idle rate, divided by the requests to the whole cluster. That includes replication
 and watch events. Scans and lists are per key, and compaction is per write that it cleans up.
 
-The estimate is linear. It errs on the safe side in that CPU time includes the disk threads, which
-can use another core, and in that a busier member batches more. It says nothing about latency.
+The estimate is linear, but a busier member batches more, so the costs only hold near `--rate`. CPU
+time includes the disk threads, which can use another core. The estimate says nothing about latency.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.bench.kubernetes_traffic import ApiServers, Lists, Request, Snapshot,
 
 BUSY = 0.7
 PER_SECOND = 700
-"""The rate of each small request while it is measured: that of all writes with 5,000 nodes."""
+"""The default rate of each small request: that of all writes with 5,000 nodes."""
 
 
 class Cost(NamedTuple):
@@ -67,19 +67,19 @@ async def in_turn(requests: list[Request]) -> None:
         await request(time.monotonic())
 
 
-async def measure(cluster: Running, snapshot: Snapshot, seconds: float) -> Meter:
+async def measure(cluster: Running, snapshot: Snapshot, seconds: float, rate: float) -> Meter:
     load, meter, scale = ApiServers(snapshot), Meter(cluster), snapshot.scale
     await load.connect(cluster.ports, cluster.context)
     await asyncio.sleep(seconds)
     meter.idle = await meter.cpu(asyncio.sleep(seconds), seconds + 0.2)
 
     def play(request: Request) -> Awaitable[None]:
-        return load.play(arrivals(request, PER_SECOND, seconds), time.monotonic())
+        return load.play(arrivals(request, rate, seconds), time.monotonic())
 
     writes = sum(each.per_second for each in traffic.WATCHED)
     history = writes * scale * traffic.COMPACTION_SECONDS
     await meter.add("compaction, per write", load.compact(0, physical=True), history, writes)
-    sent = PER_SECOND * seconds
+    sent = rate * seconds
     for resource in traffic.RESOURCES:
         await meter.add(resource.write, play(load.writer(resource)), sent, resource.per_second)
     expiry = in_turn([load.rotate_lease] * 5)
@@ -120,11 +120,12 @@ def main() -> None:
     )
     parser.add_argument("--scale", type=float, default=0.1)
     parser.add_argument("--seconds", type=float, default=2)
+    parser.add_argument("--rate", type=float, default=PER_SECOND, help="requests per second")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         snapshot = Snapshot(Path(folder, "snapshot.db"), options.scale)
         with restored(snapshot, None) as cluster:
-            meter = uvloop.run(measure(cluster, snapshot, options.seconds))
+            meter = uvloop.run(measure(cluster, snapshot, options.seconds, options.rate))
     print(f"{'':26}{'µs of CPU each':>22}{f'with {traffic.NODES:,} nodes':>32}")
     print(f"{'':26}{'leader':>11}{'follower':>11}{'per second':>13}{'% of leader core':>19}")
     for name, (leader, *followers), per_second, _ in meter.costs:

@@ -79,7 +79,8 @@ def draw(groups: list[dict[str, Any]], picture: Path) -> None:
         grid = figure.subplots(len(panels), sharex=True, squeeze=False, height_ratios=heights)
         for (axes,), group, rows in zip(grid, groups, panels, strict=True):
             _draw_group(axes, group["title"], rows)
-        figure.suptitle("Bars: the compiled build. Dots: the interpreted build.", fontsize=10)
+        if any(len(row.gains) > 1 for rows in panels for row in rows):
+            figure.suptitle("Bars: the compiled build. Dots: the interpreted build.", fontsize=10)
         last = grid[-1][0]
         last.set_xscale("log")
         last.set_xticks(TICKS, [f"{tick:g}" for tick in TICKS])
