@@ -1,7 +1,7 @@
 # One esker member. BASE_IMAGE can be any Debian image with Python 3.11, venv and ca-certificates.
 ARG BASE_IMAGE=python:3.11-slim
 
-FROM ${BASE_IMAGE} AS wheel
+FROM ${BASE_IMAGE} AS packages
 # Debian's own Python has its headers in a separate package.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev \
     $([ "$(command -v python3)" != /usr/bin/python3 ] || echo python3-dev)
@@ -14,12 +14,14 @@ COPY mvcc mvcc
 COPY node node
 RUN python3 -m venv /opt/build \
     && ESKER_COMPILE=1 /opt/build/bin/pip wheel --no-deps --wheel-dir /wheel .
+# Some of the dependencies' extensions are nine tenths debugging information.
+RUN python3 -m venv /opt/esker \
+    && /opt/esker/bin/pip install --no-cache-dir -c constraints.txt "$(echo /wheel/*.whl)[s3]" \
+    && /opt/esker/bin/pip uninstall --yes setuptools pip \
+    && find /opt/esker -name '*.so' -size +1M -exec strip --strip-debug {} +
 
 FROM ${BASE_IMAGE} AS build
-COPY --from=wheel /wheel /usr/src/esker/constraints.txt /wheel/
-RUN python3 -m venv /opt/esker \
-    && /opt/esker/bin/pip install --no-cache-dir -c /wheel/constraints.txt "$(echo /wheel/*.whl)[s3]" \
-    && /opt/esker/bin/pip uninstall --yes setuptools pip
+COPY --from=packages /opt/esker /opt/esker
 RUN groupadd --gid 2379 esker \
     && useradd --uid 2379 --gid esker --home-dir /var/lib/esker esker
 COPY cluster-configs/image-files.sh /usr/src/
