@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
+from threading import RLock
 from typing import Any
 
 from esker.node.api.fields import Field, FieldKind, fields_of
@@ -35,11 +36,16 @@ class DictConverters:
     ) -> None:
         self._scalar = scalar
         self._cache: dict[type, Callable[..., dict[str, Any]]] = dict(overrides or {})
+        self._lock = RLock()
 
     def get(self, message_type: type) -> Callable[..., dict[str, Any]]:
         """Return `to_dict(message, header=None)`. A response's header is included only if given."""
-        if message_type in self._cache:
-            return self._cache[message_type]
+        # A converter is cached before it has all its fields. A client in another thread that used
+        # it then would send half a request.
+        with self._lock:
+            return self._cache.get(message_type) or self._build(message_type)
+
+    def _build(self, message_type: type) -> Callable[..., dict[str, Any]]:
         converters: list[tuple[str, Convert | None]] = []
 
         def to_dict(message: Any, header: dict[str, Any] | None = None) -> dict[str, Any]:

@@ -41,6 +41,8 @@ def reader(message_type: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes]
 
     Fields count toward `fields_max` in proportion to their cost: a nested message twice, and a long
     varint such as a lease ID up to four times. The count never exceeds the length of the data.
+
+    Any thread may use the result, but only one may call this at a time.
     """
     schema = _schema_of(message_type)
 

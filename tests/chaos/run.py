@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 import time
+import traceback
 from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -78,8 +79,7 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
         finally:
             load.stop()
     except (AssertionError, ApiError, *NO_RESPONSE) as error:
-        log.exception("the run ends early")
-        report.failure = f"{error!r}\n{arena.cluster.report()}"
+        report.failure = f"{error!r}\n{traceback.format_exc()}{arena.cluster.report()}"
     finally:
         try:
             arena.close()
