@@ -128,14 +128,14 @@ class ClientPort:
         )
         self.http = HttpServer(
             Site(
-                Connections(connections_max(), parts.budget, now),
+                Connections(connections_max(), parts.budget, now, lambda: parts.access.enabled),
                 calls,
                 monitoring,
                 routes=self.routes,
                 origins=OriginPolicy(config.cors, config.host_whitelist),
                 grpc=self._grpc_rules(),
             ),
-            Site(Connections(sys.maxsize, parts.budget, now), calls, monitoring),
+            Site(Connections(sys.maxsize, parts.budget, now, lambda: False), calls, monitoring),
         )
 
     def _grpc_rules(self) -> GrpcRules:

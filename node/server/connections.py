@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import abstractmethod
+from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 from mypy_extensions import mypyc_attr
@@ -84,10 +86,15 @@ class Connections:
     - `limit`: the maximum number of both kinds together.
     - `now`: the time of the last sweep. It is precise enough for timeouts and free to read.
     - `stopping`: the member is shutting down, so each connection closes after its response.
+    - `unproven`: the open connections, oldest first, except those that were found to be a user's.
     """
 
-    def __init__(self, limit: int, budget: MemoryBudget, now: float) -> None:
+    def __init__(
+        self, limit: int, budget: MemoryBudget, now: float, auth_enabled: Callable[[], bool]
+    ) -> None:
         self.open: dict[ClientConnection, None] = {}
+        self.unproven: OrderedDict[ClientConnection, None] = OrderedDict()
+        self._auth_enabled = auth_enabled
         self.limit = limit
         self.budget = budget
         self.now = now
@@ -95,15 +102,24 @@ class Connections:
         self.listeners: list[TlsListener] = []
         self._warnings = ThrottledWarnings(logging.getLogger("esker.member"), lambda: self.now)
 
-    def full(self) -> bool:
-        """Return whether a new connection would exceed the limit, and warn if so."""
+    def make_room(self) -> bool:
+        """Return whether a new connection fits, after closing the oldest anonymous one if needed.
+
+        Otherwise, clients without a password could keep every user from logging in.
+        """
         if len(self.open) + sum(each.pending for each in self.listeners) < self.limit:
-            return False
+            return True
         self._warnings.warn(
             f"rejecting connections: the limit on open files allows {self.limit} clients;"
             " raise `ulimit -Hn` or LimitNOFILE="
         )
-        return True
+        while self.unproven and self._auth_enabled():
+            oldest, _ = self.unproven.popitem(last=False)
+            if not oldest.account.authenticated:
+                del self.open[oldest]
+                oldest.abort()
+                return True
+        return False
 
     def sweep(self, now: float) -> None:
         """Enforce the timeouts. Call this about once a second."""
@@ -175,10 +191,11 @@ class ClientConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport  # type: ignore[assignment]
-        if self.connections.full():
+        if not self.connections.make_room():
             self.abort()
             return
         self.connections.open[self] = None
+        self.connections.unproven[self] = None
         address = transport.get_extra_info("peername")
         peer = f"{address[0]}:{address[1]}" if isinstance(address, tuple) else "a local client"
         self.account.open(peer, self.abort)
@@ -277,6 +294,7 @@ class ClientConnection(asyncio.Protocol):
     def _detach(self) -> None:
         self.transport = None
         self.connections.open.pop(self, None)
+        self.connections.unproven.pop(self, None)
         self.account.close()
         self.account.refund(self._base_bytes + self._buffer_bytes)
         self._base_bytes = self._buffer_bytes = 0

@@ -89,7 +89,9 @@ class HttpServer:
         self, url: str, tls: Tls | None, site: Site, *, plaintext: bool
     ) -> asyncio.Server | TlsListener:
         factory = partial(Sniffer, site) if tls is None else partial(Sniffer, site, tls.user_of)
-        listener = await listen(url, factory, tls, full=site.connections.full, plaintext=plaintext)
+        listener = await listen(
+            url, factory, tls, full=lambda: not site.connections.make_room(), plaintext=plaintext
+        )
         if isinstance(listener, TlsListener):
             site.connections.listeners.append(listener)
         return listener

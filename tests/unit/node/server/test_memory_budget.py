@@ -182,6 +182,24 @@ async def test_anonymous_connections_are_closed_before_a_heavier_user(kind: str)
     assert not root.transport.closed
 
 
+async def test_anonymous_clients_cannot_take_every_connection() -> None:
+    member = LoneMember()
+    root_role = m.AuthUserGrantRoleRequest("root", "root")
+    await member.change(UserAddRequest("root", b"hash"), root_role, m.AuthEnableRequest())
+    token, users = await member.record_login("root"), []
+    connections = Wire(member).protocol.connections
+    connections.limit = 3
+    for _ in range(3):
+        crowd = [Wire(member) for _ in range(5)]
+        users.append(Wire(member))
+        assert not any(user.transport.closed for user in users)
+        users[-1].send(call(1, PUT_PATH, PUT, token=token))
+        assert await users[-1].status() == (0, "")
+        connections.check_invariants()
+    assert all(wire.transport.closed for wire in [*crowd, Wire(member)])
+    assert not any(user.transport.closed for user in users)
+
+
 async def test_renewals_cannot_queue_beyond_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client can send renewals to a follower faster than the leader responds to them."""
     monkeypatch.setattr(LeaseService, "renew_now", lambda *_: None)
