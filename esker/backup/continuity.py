@@ -27,7 +27,7 @@ from esker.backup.rebuild import KUBERNETES_BUMP, open_history, snapshot_changes
 from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, Compacted, Error, KeyValue
 from esker.client.codec import decode
-from esker.client.probes import start_time
+from esker.client.probes import read_gauge
 from esker.mvcc.revision import is_tombstone
 from esker.objects.quoting import quoted
 
@@ -117,7 +117,11 @@ def may_have_restarted(client: BlockingClient, since: float) -> bool:
     """Return True unless a member is known to have been running since that Unix time."""
     for endpoint in client.endpoints:
         with suppress(Error):
-            if start_time(client.settings, endpoint) + START_TIME_ERROR_SECONDS < since:
+            if (
+                read_gauge(client.settings, endpoint, "process_start_time_seconds")
+                + START_TIME_ERROR_SECONDS
+                < since
+            ):
                 return False
     return True
 

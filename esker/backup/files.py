@@ -41,7 +41,7 @@ _NAME = re.compile(
 class Auth(NamedTuple):
     """Identifies a state of the users and roles. Changes to them are not in a watch.
 
-    Enabling authentication does not raise the auth revision. It is 0 if unknown.
+    Enabling authentication does not raise the auth revision.
     """
 
     revision: int = 0
@@ -58,6 +58,10 @@ class Auth(NamedTuple):
     def covers(self, other: Auth) -> bool:
         """Return whether this state includes every restriction that had been made by `other`."""
         return self.revision >= other.revision and self.enabled >= other.enabled
+
+
+UNKNOWN_AUTH = Auth(2**63, enabled=True)
+"""Authentication is enabled, and anything may have changed. No snapshot covers this state."""
 
 
 class Change(msgspec.Struct, array_like=True, gc=False):

@@ -19,6 +19,7 @@ from esker.backup.destination import Destination
 from esker.backup.errors import BackupError
 from esker.backup.files import (
     SNAPSHOTS,
+    UNKNOWN_AUTH,
     Auth,
     File,
     delete_files,
@@ -139,7 +140,8 @@ class Keeper:
         past = (file for file in generation.snapshots if file.time <= time.time())
         newest = self._status.snapshot = max(past, default=None)
         left = newest.time + self._interval - time.time() if newest else 0
-        if newest and left > 0 and newest.auth.covers(source.auth):
+        wanted = Auth(enabled=True) if source.auth == UNKNOWN_AUTH else source.auth
+        if newest and left > 0 and newest.auth.covers(wanted):
             return left
         if (paused := self._not_before - time.monotonic()) > 0:
             return paused

@@ -21,6 +21,7 @@ from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile, StaleAuth
 from esker.backup.files import (
+    UNKNOWN_AUTH,
     Auth,
     Change,
     Changes,
@@ -314,7 +315,7 @@ class Restored(NamedTuple):
     """What `write_snapshot` has written.
 
     - `revision`: includes any bump.
-    - `snapshot_time`, `auth`: those of the users and roles. The point itself had `wanted_auth`.
+    - `snapshot_time`, `auth`: those of the users and roles. They should cover `wanted_auth`.
     - `guessed`: the leases whose TTLs are unknown.
     """
 
@@ -351,6 +352,7 @@ def write_snapshot(
             if later := _later_auth(catalog, point, history):
                 source, users = later
                 buckets |= users
+                wanted = source.auth
             elif wanted.enabled and not old_auth:
                 raise stale_auth(history.auth, f"the snapshot from {show_time(source.time)}")
         if bump is None:
@@ -369,8 +371,11 @@ def _later_auth(
 ) -> tuple[File, dict[bytes, list[Row]]] | None:
     """Return the first intact snapshot that has the point's users and roles, with its buckets."""
     epoch = [each for each in catalog.everything if each.epoch == point.generation.epoch]
+    first, wanted = history.base.last, history.tail.auth
+    if wanted == UNKNOWN_AUTH:
+        first, wanted = point.revision + 1, Auth(enabled=True)
     for file in sorted(file for each in epoch for file in each.snapshots):
-        if file.last >= history.base.last and file.auth.covers(history.tail.auth):
+        if file.last >= first and file.auth.covers(wanted):
             with tempfile.TemporaryFile() as copy, suppress(BadBackupFile):
                 fetch_snapshot(catalog.destination, file, copy)
                 snapshot = BboltFile(FileBytes(copy))
@@ -381,9 +386,7 @@ def _later_auth(
 def stale_auth(have: Auth, source: str) -> StaleAuth:
     """Return the error for users and roles from `source` that have been changed since."""
     if have.enabled:
-        problem = (
-            f"users or roles were changed after {source}, so access that was revoked would work"
-        )
+        problem = f"users or roles may have changed after {source}, so revoked access could work"
     else:
         problem = f"authentication was enabled after {source}, so anyone could read the data"
     return StaleAuth(

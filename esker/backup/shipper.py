@@ -31,6 +31,7 @@ from esker.backup.continuity import find_discontinuity, may_have_restarted
 from esker.backup.destination import Destination
 from esker.backup.errors import BadBackupFile, DestinationError
 from esker.backup.files import (
+    UNKNOWN_AUTH,
     Auth,
     Change,
     Changes,
@@ -50,6 +51,7 @@ from esker.client import (
     Error,
     Event,
     EventType,
+    InvalidToken,
     KeyValue,
     LoginRequired,
     PermissionDenied,
@@ -135,7 +137,6 @@ class Shipper:
         self._compacted = 0
         self._broken: set[str] = set()
         self._epoch_min = 0
-        self._auth = AuthReader(client)
 
     def run(self) -> NoReturn:
         """Run until interrupted. Raises Error if the cluster rejects the first attempt.
@@ -152,7 +153,7 @@ class Shipper:
             except Error as error:
                 if not isinstance(error, Unavailable) and not self._status.started:
                     raise
-                if isinstance(error, AuthenticationFailed | LoginRequired | PermissionDenied):
+                if self._is_lockout(error):
                     self._locked_out(error)
                 else:
                     self._status.failed("cluster", str(error))
@@ -214,14 +215,14 @@ class Shipper:
         header: ResponseHeader,
     ) -> NoReturn:
         """Run one round after another."""
-        deadline = time.monotonic()
+        auth, deadline = AuthReader(member), time.monotonic()
         while True:
             probed_at = time.time()
             try:
                 chain.pending.auth_confirmed = False
                 watch.receive(deadline, header.revision)
                 # After the changes, so that a secret is never filed under an earlier state.
-                source.auth = chain.pending.auth = self._auth.read(member)
+                source.auth = chain.pending.auth = auth.read()
                 chain.pending.auth_confirmed = True
                 _look_up_leases(member, chain)
             finally:
@@ -316,11 +317,16 @@ class Shipper:
             except Compacted:
                 self._compacted = _compact_revision(member)
 
+    def _is_lockout(self, error: Error) -> bool:
+        if isinstance(error, InvalidToken):
+            return not self._client.settings.user  # With a password, it gets a new token.
+        return isinstance(error, AuthenticationFailed | LoginRequired | PermissionDenied)
+
     def _locked_out(self, error: Error) -> None:
-        """Record that authentication is enabled, or a restore would silently do without it."""
+        """Record that access has been restricted, or a restore would silently undo that."""
         self._status.failed("cluster", f"{error}. {ROOT_ADVICE}")
         if chain := self._chain:
-            chain.pending.auth = chain.pending.auth._replace(enabled=True)
+            chain.pending.auth = UNKNOWN_AUTH
             chain.pending.auth_confirmed = True
             self._seal(chain, chain.pending.last, probed_at=0)
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from esker.backup.auth import ROOT_ADVICE, AuthReader
+from esker.backup.auth import METRIC_ADVICE, ROOT_ADVICE, AuthReader
 from esker.backup.catalog import (
     HOLE_SECONDS,
     Catalog,
@@ -33,7 +33,14 @@ from esker.backup.continuity import (
 )
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile
-from esker.backup.files import Auth, File, fetch_changes, fetch_snapshot, unpack_changes
+from esker.backup.files import (
+    UNKNOWN_AUTH,
+    Auth,
+    File,
+    fetch_changes,
+    fetch_snapshot,
+    unpack_changes,
+)
 from esker.backup.moments import show_time
 from esker.backup.rebuild import Restored, fetch_all, open_history, write_snapshot
 from esker.client import BlockingClient, Compacted, Error, LoginRequired, rpcs
@@ -126,9 +133,18 @@ def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[
         restored, result = _restore(catalog, point, reporter)
         detail = f"the latest restorable point, {point}, has {len(restored)} keys"
         yield Verdict("restore", OK if is_latest else FAILED, detail)
-        if not result.auth.covers(wanted := present.auth or result.wanted_auth):
+        # A restore goes by what the backup recorded, which may be more than the cluster shows.
+        uncovered = [
+            each
+            for each in (present.auth, result.wanted_auth)
+            if each and not result.auth.covers(each)
+        ]
+        if present.auth == UNKNOWN_AUTH:
+            yield Verdict("auth", FAILED, METRIC_ADVICE)
+        elif uncovered:
+            is_enabled = any(each.enabled for each in uncovered)
             detail = f"no snapshot has the current users and roles yet. {ROOT_ADVICE}"
-            yield Verdict("auth", FAILED if wanted.enabled else WARNING, detail)
+            yield Verdict("auth", FAILED if is_enabled else WARNING, detail)
         if isinstance(present.keys, Verdict):
             yield present.keys
         elif is_latest:
@@ -143,7 +159,7 @@ def _read_present(catalog: Catalog, client: BlockingClient) -> tuple[Catalog, _P
     """Wait until the backup has the cluster's current revision, and read the cluster at the end of
     the backup. Return the new listing too. Raises Error if it is unreachable or another cluster.
     """
-    auth = AuthReader(client).read(client)
+    auth = AuthReader(client).read()
     for _ in range(_READ_ATTEMPTS):
         header = _header(client)
         catalog = _wait_for(catalog, header, auth)

@@ -18,7 +18,6 @@ from esker.node.net.tls_trust import presented_expiry
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
 
 _QUOTA_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
-_START_METRIC = re.compile(rb"^process_start_time_seconds (\S+)", re.MULTILINE)
 
 
 def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
@@ -43,11 +42,12 @@ def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
         raise Unreachable({endpoint: describe_failure(error)}) from error
 
 
-def start_time(settings: Settings, endpoint: str) -> float:
-    """Return when a member's process started, in Unix seconds by its clock. Raises Error."""
-    found = _START_METRIC.search(read_page(settings, endpoint, "/metrics"))
+def read_gauge(settings: Settings, endpoint: str, name: str) -> float:
+    """Return the value of a member's metric that has no labels. Raises Error."""
+    page = read_page(settings, endpoint, "/metrics")
+    found = re.search(rb"^%b (\S+)" % name.encode(), page, re.MULTILINE)
     if found is None:
-        raise Error(f"{endpoint} does not report its start time")
+        raise Error(f"{endpoint} does not report {name}")
     return float(found[1])
 
 

@@ -20,11 +20,14 @@ from pathlib import Path
 import pytest
 
 from esker.backup.catalog import Catalog, Point
-from esker.backup.rebuild import write_snapshot
+from esker.backup.rebuild import snapshot_auth, write_snapshot
 from esker.bbolt.reader import BboltFile
+from esker.client import connect_blocking, rpcs
+from esker.node.api.messages import AuthUserChangePasswordRequest
 from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdLease
 from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
+from tests.cluster.certificates import Authority
 from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
@@ -35,6 +38,7 @@ from tests.cluster.etcd_programs import (
     ON_REFERENCE,
     Programs,
     needs_etcd,
+    on_each_server,
 )
 from tests.cluster.harness import Cluster, wait_until
 
@@ -500,6 +504,63 @@ def test_authentication_is_enabled_under_a_backup(
     at = all_of(restored.start())
     assert "user name is empty" in run("get", "secret", at=at).err
     assert "hunter2" in ok("get", "secret", root, at=at)
+
+
+@on_each_server
+def test_users_are_followed_with_a_client_certificate(
+    new_servers: NewServers, tmp_path: Path, server: Programs
+) -> None:
+    """No request is anonymous then, and etcd 3.4 has no AuthStatus."""
+    cluster, authority = new_servers(server, 1), Authority(tmp_path / "tls")
+    member, (certificate, key) = cluster[0], authority.issue("root")
+    member.client_url = at = member.client_url.replace("http:", "https:")
+    member.flags |= {
+        "cert-file": str(certificate),
+        "key-file": str(key),
+        "trusted-ca-file": str(authority.certificate),
+        "client-cert-auth": "true",
+    }
+    root = f"--cacert={authority.certificate}", f"--cert={certificate}", f"--key={key}"
+    member.start()
+    wait_until("it serves", lambda: run("get", "a", *root, at=at).code == 0)
+    for command in ("user add root:secret", "user grant-role root root", "user add guest:secret"):
+        ok(*command.split(), *root, at=at)
+
+    def restored_after(command: str) -> BboltFile:
+        ok(*command.split(), *root, at=at)
+        ok("backup", "verify", backup.destination, *root, at=at)
+        ok("backup", "restore", backup.destination, str(tmp_path / command), at="")
+        return BboltFile((tmp_path / command).read_bytes())
+
+    with new_backup(tmp_path, cluster, *root) as backup:
+        backup.wait_for(1)
+        assert snapshot_auth(restored_after("auth enable")).enabled
+        (users,) = restored_after("user delete guest").leaves(b"authUsers")
+        assert [name for name, _ in users.rows] == [b"root"]
+
+
+@on_each_server
+def test_a_changed_password_locks_the_backup_out(
+    new_servers: NewServers, tmp_path: Path, server: Programs
+) -> None:
+    """The old password may have leaked, so a restore must not bring it back unasked."""
+    cluster, file = new_servers(server, 1).start(), tmp_path / "restored.db"
+    at, old, new = all_of(cluster), "--user=root:old", "--user=root:new"
+    for command in ("user add root:old", "user grant-role root root", "auth enable"):
+        ok(*command.split(), at=at)
+    with new_backup(tmp_path, cluster, old) as backup:
+        backup.wait_for(1)
+        with connect_blocking(at, user="root", password="old") as client:
+            client.call(rpcs.USER_CHANGE_PASSWORD, AuthUserChangePasswordRequest("root", "new"))
+        wait_until("a retry", lambda: backup.metric("esker_backup_failures_total") > 2)
+    assert "add --old-auth" in run("backup", "restore", backup.destination, str(file)).err
+    ok("put", "a", "1", new, at=at)
+    with new_backup(tmp_path, cluster, new):
+        ok("backup", "verify", backup.destination, new, at=at)
+    assert "Warning" not in run("backup", "restore", backup.destination, str(file), "--to=1").err
+    restored = new_servers(ESKER, 1)
+    restore_into(restored, file)
+    ok("get", "a", new, at=all_of(restored.start()))
 
 
 def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: Path) -> None:
