@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from esker.backup.files import UNKNOWN_AUTH, Auth
+from esker.backup.files import NO_USERS_YET, UNKNOWN_AUTH, Auth
 from esker.client import (
     AuthenticationFailed,
     AuthNotEnabled,
@@ -24,8 +24,6 @@ METRIC_ADVICE = (
     "changes of users and roles cannot be followed, so a restore needs --old-auth. etcd before 3.5"
     " must be 3.4.8 or later, and serve /metrics on its gRPC port"
 )
-_NO_USERS_YET = 1
-"""The auth revision of a new cluster."""
 
 
 class AuthReader:
@@ -47,7 +45,7 @@ class AuthReader:
         if_enabled = Auth(revision, enabled=True) if revision else UNKNOWN_AUTH
         # etcd logs and counts failed logins, so avoid them. Disabling would raise the revision.
         if self._last != if_enabled:
-            is_enabled = revision != _NO_USERS_YET and self._checks_passwords()
+            is_enabled = revision != NO_USERS_YET.revision and self._checks_passwords()
             self._last = if_enabled if is_enabled else Auth(revision)
             if self._last == UNKNOWN_AUTH:
                 log.warning(METRIC_ADVICE)

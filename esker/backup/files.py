@@ -60,6 +60,8 @@ class Auth(NamedTuple):
         return self.revision >= other.revision and self.enabled >= other.enabled
 
 
+NO_USERS_YET = Auth(1)
+"""The state of a cluster that has never had a user or a role."""
 UNKNOWN_AUTH = Auth(2**63, enabled=True)
 """Authentication is enabled, and anything may have changed. No snapshot covers this state."""
 

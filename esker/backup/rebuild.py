@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import IO, BinaryIO, NamedTuple, TypeVar
 
 import msgspec
@@ -21,6 +21,7 @@ from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile, StaleAuth
 from esker.backup.files import (
+    NO_USERS_YET,
     UNKNOWN_AUTH,
     Auth,
     Change,
@@ -381,6 +382,26 @@ def _later_auth(
                 snapshot = BboltFile(FileBytes(copy))
                 return file, {bucket: list(_rows(snapshot, bucket)) for bucket in _AUTH_BUCKETS}
     return None
+
+
+def last_confirmed(catalog: Catalog, point: Point) -> Point:
+    """Return `point`, or else the last one before it whose users and roles are known.
+
+    If the cluster or the backup dies during a round, the changes of that round are stored without
+    that knowledge. Where there have never been any users, those changes matter more than the doubt.
+    """
+
+    def is_confirmed(file: File) -> bool:
+        try:
+            contents = unpack_changes(file, fetch_changes(catalog.destination, file))
+        except BadBackupFile:
+            return True  # A restore that needs this file reports it.
+        return contents.auth_confirmed or NO_USERS_YET.covers(contents.auth)
+
+    generation = point.generation
+    newest_first = sorted(generation.changes, key=lambda file: (file.last, file.time), reverse=True)
+    confirmed = [*generation.snapshots, *islice(filter(is_confirmed, newest_first), 1)]
+    return Point(generation, min(point.revision, max(file.last for file in confirmed)))
 
 
 def stale_auth(have: Auth, source: str) -> StaleAuth:

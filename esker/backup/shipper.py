@@ -216,6 +216,7 @@ class Shipper:
     ) -> NoReturn:
         """Run one round after another."""
         auth, deadline = AuthReader(member), time.monotonic()
+        chain.pending.auth = auth.read()  # The first round may bring a whole outage's changes.
         while True:
             probed_at = time.time()
             try:

@@ -107,13 +107,15 @@ class Connections:
 
         Otherwise, clients without a password could keep every user from logging in.
         """
-        if len(self.open) + sum(each.pending for each in self.listeners) < self.limit:
+        handshakes = sum(each.pending for each in self.listeners)
+        if len(self.open) + handshakes < self.limit:
             return True
         self._warnings.warn(
             f"rejecting connections: the limit on open files allows {self.limit} clients;"
             " raise `ulimit -Hn` or LimitNOFILE="
         )
-        while self.unproven and self._auth_enabled():
+        # If the crowd is in its TLS handshakes, the listener drops one of those instead.
+        while len(self.unproven) > handshakes and self._auth_enabled():
             oldest, _ = self.unproven.popitem(last=False)
             if not oldest.account.authenticated:
                 del self.open[oldest]

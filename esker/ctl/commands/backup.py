@@ -31,7 +31,13 @@ from esker.backup.errors import BackupError
 from esker.backup.files import delete_files
 from esker.backup.keeper import Keeper
 from esker.backup.moments import Moment, show_time
-from esker.backup.rebuild import UNKNOWN_TTL_SECONDS, Restored, open_history, write_snapshot
+from esker.backup.rebuild import (
+    UNKNOWN_TTL_SECONDS,
+    Restored,
+    last_confirmed,
+    open_history,
+    write_snapshot,
+)
 from esker.backup.replay import replay_tail
 from esker.backup.shipper import Shipper
 from esker.backup.status import Status
@@ -219,7 +225,7 @@ def restore(
     if os.path.lexists(path):
         fail(f"{path} already exists: name a new file after the destination")
     catalog = Catalog.read(url, generation)
-    point = _locate(catalog, to)
+    point = _locate(catalog, to) if old_auth else _locate_confirmed(catalog, to)
     try:
         result = write_snapshot(
             catalog,
@@ -282,7 +288,7 @@ def replay(
     downtime. Replay every member to the same revision.
     """
     catalog = Catalog.read(single_arg(args, "backup replay expects a destination"), generation)
-    point = _locate(catalog, to)
+    point = _locate(catalog, to) if old_auth else _locate_confirmed(catalog, to)
     try:
         before, guessed = replay_tail(
             catalog,
@@ -332,6 +338,22 @@ def delete(args: Sequence[str], names: Sequence[str], yes: bool) -> None:
         delete_files(catalog.destination, each.snapshots + each.changes)
     lines = [f"Deleted {each.name}." for each in doomed]
     emit(simple=lines, json=lambda: {"deleted": names}, fields=[("deleted", n) for n in names])
+
+
+def _locate_confirmed(catalog: Catalog, to: Moment | None) -> Point:
+    """Like `_locate`, but without any last changes whose users and roles are unknown."""
+    point = _locate(catalog, to)
+    confirmed = last_confirmed(catalog, point)
+    if confirmed.revision < point.revision:
+        problem = (
+            f"the backup was interrupted before it could ask whether users or roles had changed"
+            f" after revision {confirmed.revision}. If they had not, add --old-auth to get revision"
+            f" {point.revision}"
+        )
+        if isinstance(to, int):
+            fail(problem)
+        click.echo(f"Warning: leaving out the last changes, because {problem}.", err=True)
+    return confirmed
 
 
 def _locate(catalog: Catalog, moment: Moment | None) -> Point:

@@ -457,6 +457,22 @@ def test_a_restore_never_has_older_users_unasked(backup: Backup, before: Auth, c
     assert auth_after_restore(backup, "--to=15") == auth_after_restore(backup) == after
 
 
+@pytest.mark.parametrize("enabled", [False, True])
+def test_changes_whose_users_are_unknown_are_left_out(
+    backup: Backup, enabled: bool, capsys
+) -> None:
+    """The cluster died before the backup could ask, and a secret may have followed a revocation."""
+    backup.auth = Auth(3, enabled)
+    backup.add_snapshot(1), backup.add_changes(1, 10)
+    backup.add_changes(10, 20, auth_confirmed=False)
+    assert auth_after_restore(backup)
+    out, err = capsys.readouterr()
+    assert "Restored revision 10 " in out and "add --old-auth" in err
+    assert auth_after_restore(backup, "--to=15") is None
+    assert auth_after_restore(backup, "--old-auth")
+    assert "Restored revision 20 " in capsys.readouterr().out
+
+
 def test_a_time_has_its_own_users_even_if_no_key_has_changed_since(backup: Backup) -> None:
     backup.auth = Auth(3, enabled=True)
     backup.add_snapshot(1), backup.add_changes(1, 10)

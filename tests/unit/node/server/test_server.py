@@ -32,7 +32,14 @@ from hypothesis import strategies as st
 
 from esker.mvcc.errors import Compacted
 from esker.node.api.errors import NotLeader, RequestTimedOut
-from esker.node.api.messages import Member, WatchCreateRequest, WatchRequest
+from esker.node.api.log_messages import UserAddRequest
+from esker.node.api.messages import (
+    AuthEnableRequest,
+    AuthUserGrantRoleRequest,
+    Member,
+    WatchCreateRequest,
+    WatchRequest,
+)
 from esker.node.apply.responses import MembersResponse
 from esker.node.codec import protobuf
 from esker.node.config.settings import NodeConfig
@@ -551,6 +558,24 @@ def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
             await member.stop()
 
     assert uvloop.run(run()) / count < kib_max * 1024
+
+
+async def test_silent_connections_do_not_displace_a_login(tls: tuple[Tls, ssl.SSLContext]) -> None:
+    member = LoneMember()
+    root_role = AuthUserGrantRoleRequest("root", "root")
+    await member.change(UserAddRequest("root", b"hash"), root_role, AuthEnableRequest())
+    port = member.client_port
+    port.http.clients.connections.limit = 5
+    (address,) = await port.start(["https://127.0.0.1:0"], tls[0])
+    how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"}
+    reader, writer = await asyncio.open_connection(*address, **how)
+    silent = [socket.create_connection(address) for _ in range(30)]
+    _, last = await asyncio.open_connection(*address, **how)
+    writer.write(get(b"a"))
+    assert (await read_response(reader)).status == 400  # It has not logged in yet.
+    for connection in (writer, last, *silent):
+        connection.close()
+    await port.stop(0.1)
 
 
 @LOOPS
