@@ -19,7 +19,10 @@ from esker.node.api.messages import AuthenticateRequest
 
 log = logging.getLogger(__name__)
 
-ROOT_ADVICE = "With authentication enabled, `backup run` needs a --user that has the root role"
+ROOT_ADVICE = (
+    "With authentication enabled, `backup run` needs a --user that has the root role. If its"
+    " password was changed or restored, restart it with the one that is valid now"
+)
 METRIC_ADVICE = (
     "changes of users and roles cannot be followed, so a restore needs --old-auth. etcd before 3.5"
     " must be 3.4.8 or later, and serve /metrics on its gRPC port"

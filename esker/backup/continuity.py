@@ -183,8 +183,9 @@ def describe_gap_after(url: str, point: Point, *, may_delete: bool) -> str:
     text = (
         f"the backup missed the changes after {point}, and keeps that state in case the cluster"
         f" lost data then. `{shlex.join([*compare, '--backup', url, generation])}`, with the"
-        " cluster's --endpoints, lists the keys that have changed since, with missing leased ones"
-        " as skipped. To put lost keys back, give their prefix instead of --all"
+        " cluster's --endpoints and login, lists the keys that have changed since, with missing"
+        " leased ones as skipped. To put a whole prefix back as it was then, give it instead of"
+        " --all and --dry-run"
     )
     if may_delete:
         delete = shlex.join(["eskerctl", "backup", "delete", url, generation])

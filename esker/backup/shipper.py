@@ -325,7 +325,7 @@ class Shipper:
 
     def _locked_out(self, error: Error) -> None:
         """Record that access has been restricted, or a restore would silently undo that."""
-        self._status.failed("cluster", f"{error}. {ROOT_ADVICE}")
+        self._status.failed("cluster", f"{error}. {ROOT_ADVICE}", needs_operator=True)
         if chain := self._chain:
             chain.pending.auth = UNKNOWN_AUTH
             chain.pending.auth_confirmed = True

@@ -62,7 +62,7 @@ class Status:
             ("cluster", "destination", "snapshot", "retention"), 0
         )
     )
-    _logged_at: dict[str, float] = field(default_factory=dict)
+    _logged_at: dict[str, dict[bool, float]] = field(default_factory=dict)
     _created_at: float = field(default_factory=time.time)
 
     def snapshot_name(self, generation: str) -> str:
@@ -94,10 +94,12 @@ class Status:
         )
         self.revision = restorable.last if restorable else 0
 
-    def failed(self, part: str, reason: str) -> None:
+    def failed(self, part: str, reason: str, *, needs_operator: bool = False) -> None:
+        """A failure that `needs_operator` is logged even right after one that did not."""
         self._failures[part] += 1
-        if time.monotonic() - self._logged_at.get(part, -REPEAT_SECONDS) >= REPEAT_SECONDS:
-            self._logged_at[part] = time.monotonic()
+        times = self._logged_at.setdefault(part, {})
+        if time.monotonic() - times.get(needs_operator, -REPEAT_SECONDS) >= REPEAT_SECONDS:
+            times[needs_operator] = time.monotonic()
             log.warning("%s failed, retrying: %s", part, reason)
 
     def recovered(self, part: str) -> None:

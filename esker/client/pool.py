@@ -111,6 +111,8 @@ class Pool:
                 if member.connection is not None:
                     member.connection.retire()
                 member.connection = await self._dial(endpoint)
+                # If etcd was restored meanwhile, the old token would make every call time out.
+                member.token = None
             if self._settings.user and member.token is None:
                 member.token = await self._log_in(member.connection)
         except Error as error:

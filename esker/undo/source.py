@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from esker.backup.catalog import Catalog
 from esker.backup.destination import open_destination
+from esker.backup.errors import UnknownTime
 from esker.backup.files import epoch_of, list_generations
 from esker.backup.moments import Moment
 from esker.backup.rebuild import keys_at
@@ -59,7 +60,7 @@ class Planner:
         if target.backup and not target.generation and not target.saved:
             _check_one_epoch(target.backup)
         if not target.generation:
-            revision = revision_at(self._client, target.moment, target.backup, self._reporter)
+            revision = self._revision_of(target)
             if revision > (current := self.read_header().revision):
                 raise UndoError(
                     f"revision {revision} is in the future: the cluster is at revision {current}"
@@ -138,6 +139,16 @@ class Planner:
         self._reporter.note(f"Reading {point} from the backup.")
         found = keys_at(catalog, point, self._key, self._range_end, self._reporter)
         return point.revision, [decode(KeyValue, found.pop(key)) for key in sorted(found)]
+
+    def _revision_of(self, target: Target) -> int:
+        try:
+            return revision_at(self._client, target.moment, target.backup, self._reporter)
+        except UnknownTime as error:
+            if not target.backup:
+                raise
+            raise UnknownTime(
+                f"{error}. For a time before a gap, add the --generation that `backup list` shows"
+            ) from error
 
     def _oldest_revision(self) -> int:
         """Return the oldest readable revision. etcd's error does not name it, so this bisects."""

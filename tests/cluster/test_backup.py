@@ -553,6 +553,7 @@ def test_a_changed_password_locks_the_backup_out(
         with connect_blocking(at, user="root", password="old") as client:
             client.call(rpcs.USER_CHANGE_PASSWORD, AuthUserChangePasswordRequest("root", "new"))
         wait_until("a retry", lambda: backup.metric("esker_backup_failures_total") > 2)
+    assert "restart it with the one that is valid now" in backup.log()
     assert "add --old-auth" in run("backup", "restore", backup.destination, str(file)).err
     ok("put", "a", "1", new, at=at)
     with new_backup(tmp_path, cluster, new):

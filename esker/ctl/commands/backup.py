@@ -424,7 +424,7 @@ def _count(keys: Sequence[bytes]) -> str:
 def _next_steps(path: str, result: Restored) -> Iterator[str]:
     if not (members := result.members):
         return
-    yield "To run the cluster on it, create a new data directory for each member (etcd: etcdutl):"
+    yield "To run the cluster on it, create a new data directory for each member:"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
     for each in members:
         yield "  " + shlex.join(
@@ -439,6 +439,7 @@ def _next_steps(path: str, result: Restored) -> Iterator[str]:
                 *("--initial-advertise-peer-urls", ",".join(each.peerURLs or ())),
             ]
         )
+    yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
     yield "When you switch over, stop all members, and start each with its new --data-dir."
     yield "Afterwards, `backup verify` says how to delete the history that you have left behind."
 

@@ -169,6 +169,14 @@ async def test_a_rejected_token_is_replaced_even_without_retries(server: StubSer
     assert [token for name, token in server.calls if name == "Put"] == ["first", "first", "second"]
 
 
+async def test_a_new_connection_gets_a_new_token(server: StubServer) -> None:
+    """A restored etcd holds a request until its log reaches the index in the token."""
+    server.scripts = [[HANG]]
+    async with connect(server.endpoint, user="root", password="secret", timeout=1) as kv:
+        await kv.get("a")
+    assert [token for name, token in server.calls if name == "Range"] == ["first", "second"]
+
+
 async def test_a_wrong_password_is_tried_once(server: StubServer) -> None:
     async with connect(server.endpoint, user="root", password="guess") as kv:
         with pytest.raises(client.AuthenticationFailed):
