@@ -129,6 +129,7 @@ install_system_tools() {
 install_compat_tools() {
     install_etcd && install_kube_apiserver && conda weed seaweedfs && conda vault vault &&
         conda minio 'minio-server=2024.12.*' &&
+        debian haproxy haproxy && debian caddy caddy &&
         debian go golang-go && debian patroni patroni python3-etcd || return
     can_install || return 0
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || apt_install golang-etcd-server-dev ||

@@ -151,13 +151,14 @@ class Channel:
             OutcomeUnknown: It is a write that may or may not have been applied.
         """
         request = rpc.request() if request is None else request
-        data = self._encode(rpc, request)
+        data, is_duplex = self._encode(rpc, request), rpc.kind is Kind.DUPLEX
         retries = self._retries(is_write=not is_read(rpc, request), idempotent=idempotent)
         while True:
             endpoint = self._pool.choose(self.endpoints)
             try:
                 stream = await self._start(endpoint, rpc, request)
-                return decode(rpc.response, await exchange(stream, data, self.settings.timeout))
+                response = await exchange(stream, data, self.settings.timeout, duplex=is_duplex)
+                return decode(rpc.response, response)
             except Error as error:
                 await retries.after(endpoint, error)
 

@@ -141,11 +141,16 @@ class Pool:
         return decode(rpc.response, response).token
 
 
-async def exchange(stream: Stream, request: bytes, timeout: float | None) -> bytes:
-    """Send the only request of a call, and return its only response."""
+async def exchange(
+    stream: Stream, request: bytes, timeout: float | None, *, duplex: bool = False
+) -> bytes:
+    """Send the only request of a call, and return its only response.
+
+    A `duplex` call is not half-closed, because etcd's gRPC proxy would cancel it.
+    """
     try:
-        stream.send(request, end=True)
-        await expect(stream, timeout, for_end=True)
+        stream.send(request, end=not duplex)
+        await expect(stream, timeout, for_end=not duplex)
         response = stream.take()
     finally:
         stream.close()

@@ -11,7 +11,7 @@ import ipaddress
 import logging
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from esker.node.config.ciphers import OPENSSL_NAMES
@@ -45,8 +45,15 @@ class Tls:
     """
 
     def __init__(
-        self, config: NodeConfig, prefix: str, purpose: ssl.Purpose, *, required: bool
+        self,
+        config: NodeConfig,
+        prefix: str,
+        purpose: ssl.Purpose,
+        *,
+        required: bool,
+        protocols: Sequence[str] = (),
     ) -> None:
+        self._protocols = protocols
         self._config = config
         self._prefix = prefix
         self._purpose = purpose
@@ -169,9 +176,7 @@ class Tls:
             # to hide its revoked intermediate CA.
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
-        if self._purpose == ssl.Purpose.CLIENT_AUTH and not prefix:
-            # gRPC clients offer only h2 and require it. Everyone else gets HTTP/1.1.
-            context.set_alpn_protocols(["http/1.1", "h2"])
+        context.set_alpn_protocols(self._protocols)
         context.check_hostname = context.check_hostname and self._required
         context.verify_mode = ssl.CERT_REQUIRED if self._required else ssl.CERT_NONE
         context.minimum_version = _VERSIONS[config.tls_min_version]
@@ -183,14 +188,18 @@ class Tls:
         return context
 
 
-def client_listener(config: NodeConfig) -> Tls | None:
+def client_listener(
+    config: NodeConfig, protocols: Sequence[str] = ("h2", "http/1.1")
+) -> Tls | None:
     """Return the TLS configuration for https client URLs, or None without a certificate. Setting
     --trusted-ca-file makes client certificates mandatory.
+
+    `protocols` are in order of preference. A proxy that offers both needs h2 to carry gRPC.
     """
     if not config.cert_file:
         return None
     required = config.client_cert_auth or bool(config.trusted_ca_file)
-    return Tls(config, "", ssl.Purpose.CLIENT_AUTH, required=required)
+    return Tls(config, "", ssl.Purpose.CLIENT_AUTH, required=required, protocols=protocols)
 
 
 def peer_listener(config: NodeConfig) -> Tls | None:

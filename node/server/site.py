@@ -32,7 +32,7 @@ class Monitoring(NamedTuple):
 class Site:
     """Everything a connection needs to serve requests.
 
-    The site for `--listen-metrics-urls` has no `routes`, `origins` or `grpc`.
+    The site for `--listen-metrics-urls` has no RPCs and no `origins`.
 
     - `routes`: the RPCs of the JSON API, by path.
     - `grpc`: the RPCs and settings for gRPC clients.
@@ -54,7 +54,7 @@ class Site:
         self.monitoring = monitoring
         self.routes = routes or {}
         self.origins = origins
-        self.grpc = grpc
+        self.grpc = grpc or GrpcRules([])
         # The message limit applies to protobuf. Base64 makes the JSON a third larger, and
         # whitespace and escapes add more.
         self.body_bytes_max = 2 * calls.message_bytes_max + (1 << 16)

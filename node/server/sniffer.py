@@ -1,4 +1,4 @@
-"""Tells gRPC from HTTP/1.1 by the first bytes of a connection, so that both can share a port."""
+"""Tells HTTP/2 from HTTP/1.1 by the first bytes of a connection, so that they can share a port."""
 
 from __future__ import annotations
 
@@ -35,11 +35,10 @@ class Sniffer(ClientConnection):
         if not self._data:
             self.since = self.connections.now
         self._data += data
-        if site.grpc is not None and self._data.startswith(_HTTP2_PREFACE):
+        if self._data.startswith(_HTTP2_PREFACE):
             from esker.node.server.grpc.connection import GrpcConnection
 
-            user = self._user_of(transport)
-            self._switch_to(GrpcConnection(site.connections, site.calls, site.grpc, user))
+            self._switch_to(GrpcConnection(site, self._user_of(transport)))
         elif self._data.startswith(_TLS_HANDSHAKE):
             site.warn_about_tls(transport)
             self.close()

@@ -4,6 +4,7 @@
 
 Each RPC has its own HTTP/2 stream. All responses that become ready in one loop iteration share one
 write. A connection can have 100,000 RPCs, so every loop over them goes through the scheduler.
+A request that is not gRPC is handed to aiohttp (`node.server.http.over_http2`).
 """
 
 from __future__ import annotations
@@ -13,12 +14,10 @@ from math import inf
 
 from esker.node.api.rpcs import Kind
 from esker.node.api.status import RequestFailed
-from esker.node.server.calls import Calls
 from esker.node.server.connections import (
     READ_TIMEOUT_SECONDS,
     WRITE_TIMEOUT_SECONDS,
     ClientConnection,
-    Connections,
     LingeringConnection,
 )
 from esker.node.server.grpc.call import GrpcCall
@@ -28,11 +27,12 @@ from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode
 from esker.node.server.grpc.request import (
     RESPONSE_HEADERS,
     GrpcHead,
-    GrpcRules,
     parse_timeout,
     trailers,
 )
 from esker.node.server.grpc.stream import GrpcStream
+from esker.node.server.http.over_http2 import HttpStream
+from esker.node.server.site import Site
 
 
 class GrpcConnection(ClientConnection):
@@ -49,17 +49,18 @@ class GrpcConnection(ClientConnection):
     """
 
     __slots__ = (
-        *("_flushing", "_http2", "_parsing", "_pinged", "_preface", "_rpcs", "_rules"),
-        *("_sweeping", "_user", "calls", "received_at"),
+        *("_flushing", "_http2", "_parsing", "_pinged", "_preface", "_rpcs"),
+        *("_site", "_sweeping", "_user", "calls", "received_at"),
     )
 
-    def __init__(self, connections: Connections, calls: Calls, rules: GrpcRules, user: str) -> None:
-        super().__init__(connections)
-        self.calls = calls
+    def __init__(self, site: Site, user: str) -> None:
+        super().__init__(site.connections)
+        rules = site.grpc
+        self.calls = site.calls
+        self._site = site
         self._http2 = Connection(rules.headers, self.account, streams_max=rules.streams_max)
-        self._rules = rules
         self._preface = PREFACE
-        self._rpcs: dict[int, GrpcCall | GrpcStream] = {}
+        self._rpcs: dict[int, GrpcCall | GrpcStream | HttpStream] = {}
         self._flushing = self._parsing = self._sweeping = self._pinged = False
         self._user = user
         self.received_at = 0.0
@@ -130,6 +131,11 @@ class GrpcConnection(ClientConnection):
                 deadline = self.calls.loop.time() + parse_timeout(request.timeout)
             except RequestFailed as error:
                 head = GrpcHead(None, rejection=error.status, status=400)
+        if head.http is not None:
+            stream = self._rpcs[stream_id] = HttpStream(self._site, self, stream_id, self._user)
+            stream.begin(head.http, has_body=not request.ended)
+            stream.feed(b"", last=request.ended)
+            return
         if head.route is None:
             block = RESPONSE_HEADERS
             if head.status != 200:
@@ -182,6 +188,13 @@ class GrpcConnection(ClientConnection):
         """Let the client send at least `size` more bytes on a stream."""
         if self._http2.allow(stream_id, size):
             self._schedule_flush()
+
+    def reset(self, stream_id: int) -> None:
+        """Abandon an RPC, and tell the client."""
+        if stream_id in self._rpcs:
+            self._rpcs.pop(stream_id).abandon()
+        self._http2.reset(stream_id, ErrorCode.CANCEL)
+        self._schedule_flush()
 
     def remove(self, stream_id: int) -> None:
         """Forget an RPC that has ended."""
@@ -241,7 +254,7 @@ class GrpcConnection(ClientConnection):
 
     def _sweep_steps(self, now: float) -> Iterator[None]:
         for stream_id in self._http2.tick():
-            self._reset(stream_id)
+            self.reset(stream_id)
             yield
         only_endless = bool(self._rpcs)
         for stream_id in list(self._rpcs):
@@ -250,10 +263,10 @@ class GrpcConnection(ClientConnection):
                 if now > rpc.deadline:
                     rpc.expire()
                 elif rpc.timed_out(now):
-                    self._reset(stream_id)
+                    self.reset(stream_id)
             yield
         self._sweeping = False
-        silence, rules = now - self.since, self._rules
+        silence, rules = now - self.since, self._site.grpc
         if self.full:
             # A client that only watches may stop reading for as long as the budget has room.
             if silence > WRITE_TIMEOUT_SECONDS and not only_endless:
@@ -265,11 +278,6 @@ class GrpcConnection(ClientConnection):
             self._http2.ping()
         self.charge_buffers(self._http2.buffered_bytes + self._http2.sender.buffered_bytes)
         self._flush()
-
-    def _reset(self, stream_id: int) -> None:
-        if stream_id in self._rpcs:
-            self._rpcs.pop(stream_id).abandon()
-        self._http2.reset(stream_id, ErrorCode.CANCEL)
 
     def _read_timeout(self) -> float:
         return inf

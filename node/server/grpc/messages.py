@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import zlib
 from collections.abc import Callable
 from math import inf
@@ -28,6 +29,7 @@ class RpcConnection(Protocol):
     calls: Calls
     connections: Connections
     account: Account
+    transport: asyncio.Transport | None
     received_at: float
 
     def send(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes = b"") -> int: ...
@@ -35,6 +37,8 @@ class RpcConnection(Protocol):
     def respond(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes) -> bool: ...
 
     def allow(self, stream_id: int, size: int) -> None: ...
+
+    def reset(self, stream_id: int) -> None: ...
 
     def remove(self, stream_id: int) -> None: ...
 

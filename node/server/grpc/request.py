@@ -97,6 +97,7 @@ class GrpcHead(msgspec.Struct, frozen=True):
     """The parsed headers of a request.
 
     - `route`: None if the request is rejected, with `rejection` and the HTTP status `status`.
+    - `http`: all its fields, if it is not a gRPC request. It has no `route` then.
     - `gzip`: messages with the compression flag use gzip.
     - `version`: the etcd API version that the client reports, if any.
     """
@@ -108,6 +109,7 @@ class GrpcHead(msgspec.Struct, frozen=True):
     rejection: ErrorStatus | None = None
     status: int = 200
     version: str = ""
+    http: Fields | None = None
 
 
 class GrpcRules:
@@ -136,6 +138,8 @@ class GrpcRules:
     def _parse(self, fields: Fields) -> GrpcHead:
         """The result is cached across timeouts, so it must not depend on `grpc-timeout`."""
         headers = dict(fields)
+        if not headers.get(b"content-type", b"").startswith(CONTENT_TYPE):
+            return GrpcHead(None, http=[each for each in fields if each[0] != b"grpc-timeout"])
         rejected = _rejection(headers)
         if rejected is not None:
             return rejected

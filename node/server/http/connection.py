@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from esker.node.runtime.callbacks import wait_for_callback
-from esker.node.runtime.memory import SMALL_BYTES, Hold
+from esker.node.runtime.memory import SMALL_BYTES, Account, Hold
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.server.connections import (
     BODY_BYTES_PER_SECOND_MIN,
@@ -76,9 +76,14 @@ class HttpConnection(ClientConnection):
     )
 
     def __init__(
-        self, connections: Connections, scheduler: Scheduler, aiohttp: asyncio.Protocol, user: str
+        self,
+        connections: Connections,
+        scheduler: Scheduler,
+        aiohttp: asyncio.Protocol,
+        user: str,
+        account: Account | None = None,
     ) -> None:
-        super().__init__(connections)
+        super().__init__(connections, account)
         self._scheduler = scheduler
         self._aiohttp = aiohttp
         self.user = user

@@ -77,7 +77,7 @@ class WaitingPort:
     async def start(self) -> None:
         """Raises an OSError that names the URL."""
         config = self._config
-        tls = client_listener(config)
+        tls = client_listener(config, ("http/1.1", "h2"))
         for url, plaintext in merge_schemes(config.client_urls + config.listen_metrics_urls):
             listener = await listen(url, self._accept, tls, full=self._full, plaintext=plaintext)
             self._listeners.append(listener)

@@ -27,7 +27,7 @@ LIST_BYTES_MAX: Final = 64 << 10
 _NAME: Final = re.compile(rb"[^\x00-\x20A-Z:\x7f-\xff]+")
 _BAD_VALUE: Final = re.compile(rb"[\x00\r\n]")
 _PSEUDO_HEADERS: Final = frozenset([b":method", b":scheme", b":authority", b":path"])
-_CONNECTION_HEADERS: Final = frozenset(
+CONNECTION_HEADERS: Final = frozenset(
     [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"]
 )
 _THREE_SIZE_UPDATES: Final = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*[\x00-\x7f]){3}")
@@ -39,7 +39,8 @@ _LITERAL_PREFIXES: Final = b"\x00\x10\x40"
 """The first byte of a field whose name is a literal."""
 _CACHE_ENTRIES_MAX: Final = 4096
 _CACHED_BLOCK_BYTES_MAX: Final = 1024
-"""Together these bound the cache to about 12 MiB."""
+_CACHED_FIELDS_MAX: Final = 24
+"""Together these bound the cache to about 24 MiB."""
 
 
 class MalformedRequest(Exception):
@@ -100,7 +101,7 @@ def validate_fields(fields: Fields) -> None:
     for name, value in fields:
         if not _NAME.fullmatch(name):
             raise MalformedRequest("invalid field name, or misplaced pseudo-header")
-        if name in _CONNECTION_HEADERS or (name == b"te" and value.lower() != b"trailers"):
+        if name in CONNECTION_HEADERS or (name == b"te" and value.lower() != b"trailers"):
             raise MalformedRequest("connection-specific header")
         _validate_value(value)
 
@@ -145,7 +146,8 @@ class HeaderParser:
         content_length = validate_request(fields)
         parsed = ParsedHeaders(self._parse(fields), content_length)
         timeouts = [value for name, value in fields if name == _TIMEOUT]
-        if decoder.header_table.maxsize == 0 and len(block) <= _CACHED_BLOCK_BYTES_MAX:
+        is_small = len(block) <= _CACHED_BLOCK_BYTES_MAX and len(fields) <= _CACHED_FIELDS_MAX
+        if decoder.header_table.maxsize == 0 and is_small:
             self._store(block, timeouts, parsed)
         return parsed, timeouts[0] if timeouts else b""
 

@@ -20,6 +20,8 @@ from esker.node.server.grpc.http2.frames import (
 
 WRITE_BYTES_MAX: Final = 1 << 20
 """The data in one write to the socket. The rest stays in its stream, where it is not copied."""
+NO_TRAILERS: Final = b"\x80"
+"""In place of trailers, this ends a stream without any. It is not a valid header block."""
 _FRAME_COST: Final = 2048
 """A shorter backlog frame counts as this many bytes, because it takes as long to build."""
 _CHUNK_OVERHEAD_BYTES: Final = 256
@@ -143,6 +145,9 @@ class Sender:
         if trailers:
             if stream.backlog is not None:
                 stream.backlog.trailers = trailers
+            elif trailers == NO_TRAILERS:
+                self._out.append(frame(DATA, END_STREAM, stream.id, b""))
+                stream.response_ended = True
             else:
                 self._out.append(frame(HEADERS, _LAST, stream.id, self._block_prefix + trailers))
                 stream.response_ended = True

@@ -190,8 +190,7 @@ async def test_the_response_echoes_the_content_type(member: LoneMember, kind: st
 
 
 REJECTED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
-    (PUT_PATH, {"content-type": "text/plain"}, "415", 3, 'content-type "text/plain"'),
-    (PUT_PATH, {"content-type": ""}, "415", 3, 'invalid gRPC request content-type ""'),
+    (PUT_PATH, {"content-type": "application/grpc-web"}, "415", 3, '"application/grpc-web"'),
     (PUT_PATH, {":method": "GET"}, "405", 13, ':method "GET" which should be POST'),
     (PUT_PATH, {"grpc-timeout": "5"}, "400", 13, "malformed grpc-timeout: 5"),
     (PUT_PATH, {"grpc-timeout": "123456789S"}, "400", 13, "malformed grpc-timeout: 123456789S"),

@@ -1,0 +1,115 @@
+"""gRPC, JSON and the pages, through proxies. HAProxy and Caddy reach the member over TLS."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tests.cluster.certificates import Authority
+from tests.cluster.client import Client
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import Background, ok, run
+from tests.cluster.etcd_programs import REFERENCE, needs_reference
+from tests.cluster.harness import Member, free_port, serving, wait_until
+from tests.cluster.operating import says
+
+pytestmark = pytest.mark.compat
+
+HAPROXY = """
+global
+    maxconn 100
+defaults
+    mode http
+    timeout connect 5s
+    timeout client 1h
+    timeout server 1h
+listen esker
+    bind {address}
+    server n1 {member} ssl ca-file {ca} alpn {alpn}
+"""
+CADDY = """{{
+    admin off
+    servers {{
+        protocols h1 h2c
+    }}
+}}
+http://{address} {{
+    bind 127.0.0.1
+    reverse_proxy https://{member}
+}}
+"""
+
+
+@pytest.fixture
+def member(new_cluster: NewCluster) -> Member:
+    """It serves TLS and plaintext on the same port."""
+    (member,) = new_cluster(1)
+    certificate, key = Authority(member.directory).issue("server")
+    urls = f"http://{member.endpoint},https://{member.endpoint}"
+    member.flags |= {
+        "cert-file": str(certificate),
+        "key-file": str(key),
+        "listen-client-urls": urls,
+    }
+    member.start()
+    says(member, "ready to serve")
+    return member
+
+
+@contextmanager
+def proxy(member: Member, command: str, config: str = "", **values: str) -> Iterator[str]:
+    """Run a proxy, check gRPC through it, and yield its URL."""
+    directory, address = member.directory, f"127.0.0.1:{free_port()}"
+    values |= {"address": address, "member": member.endpoint, "ca": f"{directory}/authority.pem"}
+    (directory / "config").write_text(config.format(**values))
+    words, at = command.format(**values).split(), f"http://{address}"
+    if not shutil.which(words[0]):
+        pytest.skip(f"{words[0]} is not installed")
+    with serving(words, directory, HOME=str(directory), SSL_CERT_FILE=values["ca"]):
+        wait_until("the proxy serves", lambda: run("put", "a", "1", at=at).code == 0)
+        with Background("watch", "b", "--rev=1", at=at) as watch:
+            lease = ok("lease", "grant", "60", at=at).split()[1]
+            ok("put", "b", "2", f"--lease={lease}", at=at)
+            assert "TTL(60)" in ok("lease", "keep-alive", "--once", lease, at=at)
+            assert watch.wait_lines(3) == ["PUT", "b", "2"]
+        assert ok("get", "a", at=at) == "a\n1\n"
+        yield at
+
+
+def check_http(url: str) -> None:
+    with closing(Client(url)) as client:
+        value = os.urandom(1_000_000)
+        client.put(b"large", value)
+        assert client.prefix(b"large").kvs[0].value == value
+        assert value in b"".join(client.snapshot())
+        assert client.healthy() and client.metrics()["etcd_server_has_leader"] == 1
+        assert client.send("GET", "/ui/")[0] == 200 and client.send("GET", "/none")[0] == 404
+
+
+@pytest.mark.parametrize("alpn", ["h2,http/1.1", "h2"])
+def test_haproxy(member: Member, alpn: str) -> None:
+    with proxy(member, "haproxy -f config", HAPROXY, alpn=alpn) as url:
+        check_http(url)
+
+
+def test_caddy(member: Member) -> None:
+    with proxy(member, "caddy run --adapter caddyfile --config config", CADDY) as url:
+        check_http(url)
+
+
+@needs_reference
+def test_etcds_gateway(member: Member) -> None:
+    flags = "--endpoints={member} --listen-addr={address}"
+    with proxy(member, f"{REFERENCE.etcd} gateway start {flags}") as url:
+        check_http(url)
+
+
+@needs_reference
+def test_etcds_grpc_proxy(member: Member) -> None:
+    flags = "--endpoints={member} --listen-addr={address}"
+    with proxy(member, f"{REFERENCE.etcd} grpc-proxy start {flags}") as url:
+        assert ok("lock", "name", "echo", "held", at=url) == "held\n"
