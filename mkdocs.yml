@@ -71,7 +71,6 @@ nav:
   - Guides:
       - space.md
       - moving-from-etcd.md
-      - moving-with-a-backup.md
       - installation.md
       - helm.md
       - tls.md

@@ -226,7 +226,7 @@ def connection_flags() -> list[str]:
 
 def write_format() -> str:
     """Return the selected output format."""
-    chosen: str = setting("write_out", "simple")
+    chosen: str = setting("write_out", "simple").removeprefix("=")  # As in etcdctl's -w=json.
     if chosen not in FORMATS:
         fail("unsupported output format", BAD_FEATURE)
     return chosen
@@ -236,7 +236,7 @@ def take_format(name: str) -> bool:
     """Return whether a format that only the calling command prints was selected. If so, the code
     that it shares with other commands sees the default format from now on.
     """
-    if setting("write_out", "simple") != name:
+    if setting("write_out", "simple").removeprefix("=") != name:
         return False
     click.get_current_context().meta.setdefault(_KEY, {})["write_out"] = "simple"
     return True

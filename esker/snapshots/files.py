@@ -19,6 +19,7 @@ from esker.mvcc.lmdb.generations import sync_path
 from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone
 from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file
+from esker.node.storage.etcd_files.rows import STORAGE_VERSION_KEY
 from esker.node.storage.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
@@ -44,13 +45,15 @@ class Contents(NamedTuple):
     """A summary of a snapshot file.
 
     `hash` covers the names, keys and values of all tables: CRC-32 for an esker file, CRC-32C for
-    an etcd file. `keys` counts the keys that exist, as etcdutl 3.7 does.
+    an etcd file. `keys` counts the keys that exist, as etcdutl 3.7 does. `version` is the storage
+    version of a file from etcd 3.6 or later.
     """
 
     hash: int
     revision: int
     keys: int
     size: int
+    version: str = ""
 
 
 class _Keys:
@@ -165,8 +168,11 @@ def _read_etcd_contents(path: str) -> Contents:
         try:
             opened = BboltFile(FileBytes(file))
             crc = reduce(google_crc32c.extend, chunks(), 0)
+            meta = dict(row for leaf in opened.leaves(b"meta") for row in leaf.rows)
         except (DamagedFile, struct.error) as error:
             raise SnapshotError(f"{path} is damaged: {error}") from error
         except Malformed as error:
             raise SnapshotError(f"{path} is damaged at revision {keys.revision}") from error
-        return Contents(crc, keys.revision, len(keys.live), opened.page_size * opened.page_count)
+    version = meta.get(STORAGE_VERSION_KEY, b"").decode(errors="replace")
+    size = opened.page_size * opened.page_count
+    return Contents(crc, keys.revision, len(keys.live), size, version)

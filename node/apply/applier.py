@@ -393,6 +393,26 @@ class Applier:
         return AuthTokenResponse(self._entry.index)
 
 
+def restored_applier(
+    store: Store, hit: Callable[[str], None], *, hash_all_compactions: bool = False
+) -> Applier:
+    """Return an applier for a restored store, with the other tables loaded from its backend."""
+    backend = store.backend
+    lessor = Lessor(backend)
+    applier = Applier(
+        store,
+        backend,
+        lessor,
+        Alarms(backend),
+        Members(backend),
+        auth=AuthStore(backend, lessor),
+        hit=hit,
+        hash_all_compactions=hash_all_compactions,
+    )
+    applier.restore(store)
+    return applier
+
+
 def _decode(index: int, data: bytes) -> Request:
     """Decode an entry. Operators see the error when they run an old version on a newer log."""
     try:

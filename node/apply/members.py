@@ -31,6 +31,7 @@ from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.responses import MembersResponse
 from esker.node.apply.schema import (
+    ADOPTED,
     ANCESTOR,
     CLUSTER,
     CLUSTER_ID,
@@ -103,23 +104,23 @@ def decode_change(context: bytes) -> MemberChange:
 
 
 def new_id(peer_urls: Iterable[str], token: str, salt: str = "") -> int:
-    """A nonzero member ID: an 8-byte BLAKE2b hash of the sorted URLs, the token and the salt.
+    """A nonzero member ID, as etcd derives it from the sorted URLs, the token and the salt.
 
-    Each part is zero-terminated, so different lists never hash the same bytes. The initial members
-    use no salt, because each must derive the same IDs from the same flags. Later members are salted
-    with the time, so a reused URL gets a new ID.
+    The initial members use no salt, because each must derive the same IDs from the same flags.
+    Later members have one, so that a reused URL gets a new ID.
     """
-    digest = hashlib.blake2b(digest_size=8)
-    for part in (*sorted(peer_urls), "", token, salt):
-        digest.update(part.encode() + b"\0")
-    return int.from_bytes(digest.digest(), "big") or 1
+    return _id_of("".join((*sorted(peer_urls), token, salt)).encode())
 
 
-def new_cluster_id(members: Iterable[Member], token: str, source: str = "") -> int:
-    """A new cluster's ID, derived like a member ID from the initial members' IDs and the token.
-    For a cluster restored from a snapshot, `source` is the snapshot's digest.
+def new_cluster_id(members: Iterable[Member], source: str = "") -> int:
+    """A new cluster's ID, as etcd derives it from the initial members' IDs. Unlike in etcd, that of
+    a restored cluster also depends on `source`, the snapshot's digest.
     """
-    return new_id((f"{member.ID:016x}" for member in members), token, f"cluster{source}")
+    return _id_of(b"".join(sorted(id_key(member.ID) for member in members)) + source.encode())
+
+
+def _id_of(data: bytes) -> int:
+    return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8]) or 1
 
 
 def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> list[Member]:
@@ -197,6 +198,7 @@ class Members:
     - `started_at`: when the member at each peer URL last published itself, as by `new_origin`, or
       NOT_STARTED if it has been moved there since. An older build records nothing. With the
       previous two, it reveals a recovery on members that joined after the snapshot.
+    - `adopted`: the (term, index) at which it took over from etcd, or None.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
     A removed member's ID is never reused, and no two members share a URL.
@@ -215,6 +217,7 @@ class Members:
         self.root = 0
         self.restored_at: dict[str, int] = {}
         self.started_at: dict[str, int] = {}
+        self.adopted: tuple[int, int] | None = None
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
 
@@ -241,6 +244,7 @@ class Members:
         self.root = self._read(ROOT, member_id_of, 0)
         self.restored_at = self._read(RESTORED_AT, _DECODE_TIMES, {})
         self.started_at = self._read(STARTED_AT, _DECODE_TIMES, {})
+        self.adopted = self._read(ADOPTED, _DECODE_ENTRY_ID, None)
         self._versions = self._read(VERSIONS, _DECODE_VERSIONS, {})
         repairs = {
             number: backend.get(CLUSTER, REPAIR + id_key(number)) for number in self._members
@@ -250,18 +254,34 @@ class Members:
         self.conf_state = ConfState() if row is None else _DECODE_CONF_STATE(row)
         self._changed()
 
-    def bootstrap(self, members: Iterable[Member], token: str, source: str = "") -> None:
+    def bootstrap(self, members: Iterable[Member], source: str = "") -> None:
         """Write a new cluster's initial configuration, identically on every initial member."""
         first = sorted(members, key=lambda member: member.ID)
-        assert not self._members and not self._removed, "bootstrap of a store that has members"
-        assert len({member.ID for member in first}) == len(first), "two first members of one id"
-        for member in first:
-            self._write(member)
+        self._begin(new_cluster_id(first, source), first)
         if (self.ancestor or self.former_urls) and not past_at(urls_of(first), self.former_urls):
             self._put_past(0, ())  # It was restored elsewhere, so it is a copy.
         if source:
             self._put_restore(urls_of(first), NOT_STARTED)
-        self.cluster_id = new_cluster_id(first, token, source)
+
+    def adopt(
+        self, cluster_id: int, members: Sequence[Member], removed: set[int], last: tuple[int, int]
+    ) -> None:
+        """Continue an etcd cluster whose log ends at `last`. `members` are sorted by ID.
+
+        They lose their names, because a name says that an esker process has used the member's ID.
+        """
+        self._begin(cluster_id, [msgspec.structs.replace(each, name="") for each in members])
+        self._removed, self.adopted = set(removed), last
+        for number in sorted(removed):
+            self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
+        self._backend.put(CLUSTER, ADOPTED, _ENCODE(last))
+
+    def _begin(self, cluster_id: int, first: Sequence[Member]) -> None:
+        assert not self._members and not self._removed, "bootstrap of a store that has members"
+        assert len({member.ID for member in first}) == len(first), "two first members of one id"
+        for member in first:
+            self._write(member)
+        self.cluster_id = cluster_id
         self._backend.put(CLUSTER, CLUSTER_ID, id_key(self.cluster_id))
         self.put_conf_state(
             ConfState(
@@ -482,6 +502,7 @@ def _as_listed(members: Members, member: Member) -> Member:
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
 _DECODE_URLS = msgspec.msgpack.Decoder(list[str]).decode
+_DECODE_ENTRY_ID = msgspec.msgpack.Decoder(tuple[int, int]).decode
 _DECODE_TIMES = msgspec.msgpack.Decoder(dict[str, int]).decode
 _DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode
 _DECODE_REPAIR = msgspec.msgpack.Decoder(Repair).decode

@@ -14,6 +14,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           root                    the origin of the first cluster that had its data
     cluster           restoredAt              when it was restored, by the peer URLs of the restore
     cluster           startedAt               when a member last published itself, by peer URL
+    cluster           adopted                 the last entry of the etcd log that it continues
     cluster           versions                the published protocol versions, by member ID
     cluster           lineage                 the marks of the latest terms; see lineage.py
     cluster           downgrade               the downgrade target, as plain text
@@ -70,6 +71,7 @@ FORMER_URLS = b"formerURLs"
 ROOT = b"root"
 RESTORED_AT = b"restoredAt"
 STARTED_AT = b"startedAt"
+ADOPTED = b"adopted"
 VERSIONS = b"versions"
 LINEAGE = b"lineage"
 DOWNGRADE = b"downgrade"

@@ -28,7 +28,7 @@ from esker.node.codec import json_reader
 from esker.node.codec.dicts import Convert, DictConverters
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.json_strict import NOT_CANONICAL, strict_decoder
-from esker.node.codec.json_text import check_values
+from esker.node.codec.json_text import VALUES_MAX, check_values
 from esker.node.codec.long_responses import (
     LISTS,
     has_long_list,
@@ -36,6 +36,7 @@ from esker.node.codec.long_responses import (
     kv_lists,
     list_slices,
 )
+from esker.node.codec.protobuf_reader import FIELDS_PER_TXN_OP
 
 
 def _scalar_converter(field: Field) -> Convert | None:
@@ -62,12 +63,12 @@ so it cannot match anything else in a response.
 """
 
 
-def decoder(request: type) -> Callable[[bytes], Any]:
+def decoder(request: type, values_max: int = VALUES_MAX) -> Callable[[bytes], Any]:
     """Return a function that decodes this request type or raises MalformedMessage."""
     decode_strictly = strict_decoder(request)
 
     def decode(body: bytes) -> Any:
-        check_values(body)
+        check_values(body, values_max)
         try:
             return decode_strictly(body)
         except NOT_CANONICAL:
@@ -82,14 +83,17 @@ class JsonCodec:
     The methods return functions. Get them once per RPC method, not once per request.
     """
 
-    def __init__(self, cluster_id: int, member_id: int, term: Callable[[], int]) -> None:
+    def __init__(
+        self, cluster_id: int, member_id: int, term: Callable[[], int], txn_ops_max: int = 0
+    ) -> None:
+        self._values_max = max(VALUES_MAX, FIELDS_PER_TXN_OP * txn_ops_max)
         self._cluster_id = cluster_id
         self._member_id = member_id
         self._term = term
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
         """Return a function that decodes this request type or raises MalformedMessage."""
-        return decoder(request)
+        return decoder(request, self._values_max)
 
     def encoder(self, response: type) -> Callable[[Any], bytes]:
         if response is kv.WatchMessage:

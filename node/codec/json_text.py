@@ -19,11 +19,8 @@ VALUES_MAX = 16_000
 """The maximum number of values in a request, which takes about 32 ms to decode in the worst case.
 
 A transaction with 128 compares and 2 x 128 puts, with every field set, has 2,800 values. One with
-64 nested transactions of 64 puts each has 12,500.
+64 nested transactions of 64 puts each has 12,500. A higher --max-txn-ops raises the limit.
 """
-
-_FEW_BYTES = VALUES_MAX
-"""A body of at most this size cannot exceed VALUES_MAX."""
 
 _TOKEN = re.compile(rb'[^"{}\[\]]*+("[^"\\]*+(?:\\.[^"\\]*+){0,9999}+"|[{}\[\]])', re.DOTALL)
 """Matches up to the next string or bracket. Escapes are slow to scan, so a string with 10,000 or
@@ -33,12 +30,10 @@ more of them does not match.
 _WHITESPACE = re.compile(rb"[ \t\n\r]*+")
 
 
-def check_values(text: bytes) -> None:
-    """Raise MalformedMessage if `text` may have more than VALUES_MAX values."""
-    if len(text) > _FEW_BYTES:
-        values = text.count(b",") + text.count(b"{") + text.count(b"[")
-        if values > VALUES_MAX:
-            raise _too_many()
+def check_values(text: bytes, limit: int = VALUES_MAX) -> None:
+    """Raise MalformedMessage if `text` may have more than `limit` values."""
+    if len(text) > limit and text.count(b",") + text.count(b"{") + text.count(b"[") > limit:
+        raise _too_many(limit)
 
 
 def split_messages(text: bytes) -> Iterator[bytes]:
@@ -77,8 +72,8 @@ def _end(text: bytes, start: int) -> int:
             depth -= 1
             if depth == 0:
                 return start
-    raise _too_many()
+    raise _too_many(VALUES_MAX)
 
 
-def _too_many() -> MalformedMessage:
-    return MalformedMessage(f"the JSON has more than {VALUES_MAX} values")
+def _too_many(limit: int) -> MalformedMessage:
+    return MalformedMessage(f"the JSON has more than {limit} values")

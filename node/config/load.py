@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -60,7 +61,7 @@ def _build(raw: RawSettings) -> NodeConfig:
     parsed = raw.parse()
     settings: dict[str, Any] = {name.replace("-", "_"): value for name, value in parsed.items()}
     name = settings.get("name", "default")
-    settings["data_dir"] = settings.get("data_dir") or f"{name}.esker"
+    settings["data_dir"] = settings.get("data_dir") or _default_data_dir(name)
     settings["has_initial_cluster"] = "initial_cluster" in settings
     settings.setdefault(
         "initial_cluster", {name: settings.get("initial_advertise_peer_urls", LOCAL_PEER)}
@@ -78,6 +79,12 @@ def _build(raw: RawSettings) -> NodeConfig:
     if errors := [*raw.errors, *raw.unparsable.values(), *unsupported, *conflicts]:
         raise ConfigError(errors)
     return replace(config, notes=(*raw.notes, *find_warnings(config), *notes))
+
+
+def _default_data_dir(name: str) -> str:
+    """With etcd's flags and no --data-dir, a member must not start empty beside etcd's data."""
+    candidates = f"{name}.esker", f"{name}.etcd"
+    return next(filter(os.path.isdir, candidates), candidates[0])
 
 
 def _check_unused(raw: RawSettings, *, has_data: bool) -> tuple[list[str], list[str]]:

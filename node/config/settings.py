@@ -28,6 +28,8 @@ LEASE_CHECKPOINT_MS = 300_000
 FLOOR_MS = 10_000
 """In space mode, the history that is always kept, unless a retention is set."""
 
+ADOPTING = "adopting"
+"""The subdirectory of the data directory in which `node.storage.adoption` works."""
 DEFAULT_TOKEN = "etcd-cluster"
 LOCAL_PEER = ("http://localhost:2380",)
 LOCAL_CLIENT = ("http://localhost:2379",)
@@ -36,6 +38,12 @@ LOCAL_CLIENT = ("http://localhost:2379",)
 def _default_for_zero(default: int) -> Callable[[str], int]:
     """Return an integer parser that maps 0 to the default, as etcd does."""
     return lambda value: values.integer(0)(value) or default
+
+
+def _bcrypt_cost(value: str) -> int:
+    if not 4 <= (cost := values.integer(0)(value)) <= 31:
+        raise values.Adjusted(f"{value} is not between 4 and 31", 10)
+    return cost
 
 
 def _words_or_all(value: str) -> tuple[str, ...]:
@@ -81,7 +89,11 @@ class NodeConfig:
     """A member's settings. `load.load` builds and validates them."""
 
     name: str = _member(values.name, "default", "name of this member")
-    data_dir: str = _member(values.text, "", "data directory; <name>.esker if empty")
+    data_dir: str = _member(
+        values.text,
+        "",
+        "data directory; if empty, <name>.esker, or <name>.etcd if only that exists",
+    )
     wal_dir: str = _member(values.text, "", "WAL directory; inside the data directory if empty")
     config_file: str = _member(
         values.text, "", "TOML file of flags, or an etcd YAML file, which replaces all flags"
@@ -177,15 +189,15 @@ class NodeConfig:
         "in space mode, history younger than this is compacted only when its room is needed",
     )
     compaction_batch_limit: int = _store(
-        values.integer(1), 1_000, "revisions deleted per compaction batch"
+        _default_for_zero(1_000), 1_000, "revisions deleted per compaction batch"
     )
     compaction_sleep_interval: int = _store(
         values.duration_ms, 10, "pause between compaction batches"
     )
 
-    max_txn_ops: int = _limit(values.integer(1), 128, "maximum operations in a transaction")
+    max_txn_ops: int = _limit(values.capped(2**31, 128), 128, "maximum operations in a transaction")
     max_request_bytes: int = _limit(
-        values.integer(1, REQUEST_BYTES_MAX), 1_572_864, "maximum request size in bytes"
+        values.capped(REQUEST_BYTES_MAX, 1_572_864), 1_572_864, "maximum request size in bytes"
     )
     client_memory_bytes: int = _limit(
         values.integer(8 << 20),
@@ -193,7 +205,9 @@ class NodeConfig:
         "memory budget in bytes for all client connections, requests, responses and watchers",
     )
     max_concurrent_streams: int = _limit(
-        values.integer(1), 2**32 - 1, "maximum concurrent streams per gRPC connection"
+        values.capped(2**32 - 1, 2**32 - 1),
+        2**32 - 1,
+        "maximum concurrent streams per gRPC connection",
     )
     grpc_keepalive_interval: int = _limit(
         values.duration_ms, 7_200_000, "idle time before a gRPC client is pinged"
@@ -252,7 +266,7 @@ class NodeConfig:
     )
 
     self_signed_cert_validity: int = _both_tls(
-        values.integer(1, 100),
+        values.capped(100, 1),
         1,
         "validity in years of the certificates that --*auto-tls generates",
     )
@@ -270,7 +284,7 @@ class NodeConfig:
     auth_token_ttl: int = _access(
         _default_for_zero(300), 300, "seconds until an unused simple token expires"
     )
-    bcrypt_cost: int = _access(values.integer(4, 31), 10, "bcrypt cost for password hashes")
+    bcrypt_cost: int = _access(_bcrypt_cost, 10, "bcrypt cost for password hashes")
     cors: tuple[str, ...] = _access(
         values.words, (), "origins of other web pages that may call this member; *: all"
     )
@@ -380,7 +394,9 @@ class NodeConfig:
     @property
     def has_data(self) -> bool:
         """Whether this member has run before, in which case the --initial-* flags are ignored."""
-        return os.path.isdir(os.path.join(self.data_dir, "member"))
+        return any(
+            os.path.isdir(os.path.join(self.data_dir, name)) for name in ("member", ADOPTING)
+        )
 
 
 def read_retention(mode: str, value: str) -> int:

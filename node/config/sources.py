@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from esker.node.config import values
 from esker.node.config.etcd_flags import UNUSED, canonical, expand, is_boolean
+from esker.node.config.values import Adjusted
 
 _TLS_KEYS = {
     "cert-file",
@@ -94,6 +95,9 @@ class RawSettings:
         for name, (text, where) in self.values.items():
             try:
                 parsed[name] = self.readers[name](text)
+            except Adjusted as warning:
+                parsed[name] = warning.value
+                self.notes.append(f"{where}: {warning}")
             except ValueError as error:
                 if text:
                     self.unparsable[name] = f"{where}: {error}"

@@ -59,6 +59,26 @@ def integer(low: int, high: int = 2**63 - 1) -> Callable[[str], int]:
     return read
 
 
+class Adjusted(ValueError):
+    """etcd accepts the value, so it gets only a warning, and `value` is used in its place."""
+
+    def __init__(self, message: str, value: int) -> None:
+        super().__init__(f"{message}; using {value}")
+        self.value = value
+
+
+def capped(high: int, default: int) -> Callable[[str], int]:
+    """Return a parser for one of etcd's unsigned integers, of which 0 means the default."""
+
+    def read(value: str) -> int:
+        number = integer(0, 2**64 - 1)(value)
+        if number > high:
+            raise Adjusted(f"{value} is more than esker supports", high)
+        return number or default
+
+    return read
+
+
 def choice(*words: str) -> Callable[[str], str]:
     def read(value: str) -> str:
         if value not in words:

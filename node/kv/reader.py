@@ -82,9 +82,18 @@ class Reader:
         self._admission = admission
         self._alarms = alarms
 
-    def read(self, request: RangeRequest | TxnRequest, done: Done, caller: Caller = None) -> Cancel:
-        """Call `done` exactly once, unless the returned function cancels the read first."""
-        read = _Read(self, request, done, caller)
+    def read(
+        self,
+        request: RangeRequest | TxnRequest,
+        done: Done,
+        caller: Caller = None,
+        hold: Hold | None = None,
+    ) -> Cancel:
+        """Call `done` exactly once, unless the returned function cancels the read first.
+
+        The response is charged to `hold`, or else to the unary RPC that is starting.
+        """
+        read = _Read(self, request, done, caller, hold)
         if isinstance(request, RangeRequest):
             serializable = request.serializable
         else:
@@ -120,14 +129,19 @@ class _Read:
     __slots__ = ("_began", "_caller", "_client", "_done", "_hold", "_reader", "_request", "_scan")
 
     def __init__(
-        self, reader: Reader, request: RangeRequest | TxnRequest, done: Done, caller: Caller
+        self,
+        reader: Reader,
+        request: RangeRequest | TxnRequest,
+        done: Done,
+        caller: Caller,
+        hold: Hold | None,
     ) -> None:
         self._reader = reader
         self._request: RangeRequest | TxnRequest | None = request
         self._done = done
         self._caller = caller
         self._client = client = reader.scheduler.client
-        self._hold = None if client is None else client.starting
+        self._hold = hold or (None if client is None else client.starting)
         self._scan: _Scan | None = None
         self._began = 0.0
 

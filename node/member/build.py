@@ -14,12 +14,9 @@ from typing import Any, NamedTuple
 
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.store import Store
-from esker.node.apply.alarm import Alarms
-from esker.node.apply.applier import Applier
-from esker.node.apply.auth_store import AuthStore
-from esker.node.apply.lessor import Lessor
+from esker.node.apply.applier import restored_applier
 from esker.node.apply.lineage import first_entry
-from esker.node.apply.members import Members, new_origin
+from esker.node.apply.members import new_origin
 from esker.node.apply.schema import TABLES
 from esker.node.config.settings import NodeConfig
 from esker.node.kv.watches import Watches
@@ -253,19 +250,9 @@ class Builder:
         store = Store(backend, hit=hit)
         for _ in store.restore():
             await asyncio.sleep(0)
-        lessor = Lessor(backend)
-        users = AuthStore(backend, lessor)
-        applier = Applier(
-            store,
-            backend,
-            lessor,
-            Alarms(backend),
-            Members(backend),
-            auth=users,
-            hit=hit,
-            hash_all_compactions=self._config.compact_hash_check_enabled,
+        applier = restored_applier(
+            store, hit, hash_all_compactions=self._config.compact_hash_check_enabled
         )
-        applier.restore(store)
         proposals = Proposals(opened.identity.member_id, first_id=self._first_id)
         return Replica(
             backend=backend,

@@ -81,7 +81,7 @@ def all_methods(parts: Parts, tasks: RequestTasks, observer: Observer) -> list[M
     )
     methods = table.bind(
         kv=kv,
-        range_stream=RangeStreamService(parts.reader, tasks.checkpoint),
+        range_stream=RangeStreamService(parts.reader, tasks),
         open_watch=partial(WatchSession, access, watches),
         lease=lease,
         open_keep_alive=partial(KeepAliveStream, lease, tasks),
@@ -110,7 +110,9 @@ class ClientPort:
         self._tasks = RequestTasks(parts.scheduler)
         self._observer = observer = new_observer(parts)
         self.counters = ApiCounters(all_methods(parts, self._tasks, observer))
-        codec = JsonCodec(parts.cluster_id, consensus.member_id, lambda: consensus.term)
+        codec = JsonCodec(
+            parts.cluster_id, consensus.member_id, lambda: consensus.term, config.max_txn_ops
+        )
         self.routes = routes_of(self.counters.methods, codec)
         calls = Calls(
             Gate(consensus, parts.access),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import threading
 from contextlib import closing, suppress
 from dataclasses import replace
 
@@ -17,6 +18,7 @@ from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
+from esker.node.storage.adoption import Adoption
 from esker.node.storage.bootstrap import (
     BUILDING,
     FIRST_INDEX,
@@ -25,10 +27,10 @@ from esker.node.storage.bootstrap import (
     is_unused,
     lock_member,
     make_directory,
-    reject_etcd_data,
 )
 from esker.node.storage.damage import DamagedFiles, damage_in
 from esker.node.storage.divergence import forget_divergence, read_divergence
+from esker.node.storage.etcd_files.directory import EtcdDirectory
 from esker.raft.core.types import Position
 from esker.raft.wal.disk import DiskLock
 from esker.raft.wal.replay import CorruptWal, replay_directory
@@ -47,6 +49,7 @@ class DataDirectory:
 
     - `found`: the result of the last `examine`.
     - `_loaded`: the open files, if they are intact, until a member takes them over.
+    - `_etcd`: etcd's files, if it holds such. `_prepared` says what is ready to replace them.
     - `_had_files`: this process has seen files of a member in the directory.
     - `_examined`: the fingerprint of the files at the last `examine`.
     - `_seen`: their latest fingerprint, and since when they have had it.
@@ -64,6 +67,9 @@ class DataDirectory:
         self._now = asyncio.get_running_loop().time
         self._lock: DiskLock | None = None
         self._loaded: Loaded | None = None
+        self._adoption = Adoption(config, seams.disk, seams.hit)
+        self._etcd: EtcdDirectory | None = None
+        self._prepared: tuple[MemberIdentity | None, int] | None = None
         self._examined: object = None
         self._seen: tuple[object, float] = None, 0.0
         self._recheck_at = 0.0
@@ -74,7 +80,7 @@ class DataDirectory:
         """Verify the files, and set `found`. Creates no directory for a member without one."""
         self.close()
         started, disk = self._now(), self._seams.disk
-        reject_etcd_data(self._config, disk)
+        self._adoption.finish()
         if disk.exists(self._paths.member):
             self._lock = lock_member(self._config, disk)
         self.found = await self._find()
@@ -84,6 +90,8 @@ class DataDirectory:
 
     async def _find(self) -> Directory:
         config, disk = self._config, self._seams.disk
+        if self._adoption.is_needed():
+            return await self._read_etcd()
         if not config.force_new_cluster:  # With that flag, the operator wants this data.
             if finding := read_divergence(disk, config):
                 return Directory(Condition.DIVERGED, finding=finding)
@@ -107,6 +115,15 @@ class DataDirectory:
         if identity.is_restored and is_unused(wal_state):
             return found._replace(condition=Condition.RESTORED)
         return found
+
+    async def _read_etcd(self) -> Directory:
+        etcd = self._etcd = await asyncio.to_thread(self._adoption.read)
+        ids = {"cluster": f"{etcd.cluster:x}", "member": f"{etcd.member:x}"}
+        log.info("found etcd's files", extra=ids | etcd.progress._asdict())
+        state = Description(
+            0, etcd.members, 0, etcd.cluster, member=etcd.member, etcd=etcd.progress
+        )
+        return Directory(Condition.ETCD, state)
 
     async def _without_wal(self) -> Directory:
         """Only a first start that was interrupted leaves a database without a WAL."""
@@ -198,6 +215,36 @@ class DataDirectory:
         assert loaded is not None, "only intact files are opened"
         return loaded
 
+    async def adopt(self, joining: MemberIdentity | None, term: int) -> None:
+        """Prepare a replacement for etcd's files or, if that is done, put it in their place.
+
+        Decide again in between. A conversion can take minutes, during which the operator may have
+        gone back to etcd on the other members.
+        """
+        assert self._etcd is not None, "only etcd's files are adopted"
+        if self._prepared == (joining, term):
+            self._adoption.commit()
+            await self.examine()
+            return
+        if joining is None:
+            await self._convert(self._etcd, term)
+        else:
+            self._adoption.prepare_join(self._etcd, joining)
+        self._prepared = joining, term
+
+    async def _convert(self, etcd: EtcdDirectory, term: int) -> None:
+        canceled = threading.Event()
+
+        def advance(done: int, left: int) -> None:
+            if canceled.is_set():
+                raise InterruptedError
+
+        log.info("converting etcd's database", extra={"file": etcd.database})
+        try:
+            await asyncio.to_thread(self._adoption.prepare_conversion, etcd, term, advance)
+        finally:
+            canceled.set()
+
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:
         """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""
         self._unload()
@@ -224,6 +271,8 @@ class DataDirectory:
 
     def close(self) -> None:
         self._unload()
+        self._adoption.close()
+        self._etcd = self._prepared = None
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.close()

@@ -1,7 +1,7 @@
 """One start of a member: decides who it is, prepares its data directory accordingly, and runs.
 
     examine the files ──► decide ── open, found or join ──► run ── damage ──► restart
-           ▲                 │ wait, or be replaced
+           ▲                 │ wait, be replaced, or adopt etcd's files
            └── ask the peers ┘
 
 The rules are in `node.membership.decision`; this module only carries them out. The restart gives a
@@ -77,6 +77,14 @@ async def run_member(
         await life.end()
 
 
+def _identity_in(decision: Decision) -> MemberIdentity:
+    """Who a member is that takes the decision's seat with an empty log."""
+    assert decision.cluster is not None and decision.seat is not None
+    state = decision.cluster.state
+    peers = [(member.ID, member.peerURLs) for member in state.members]
+    return MemberIdentity(decision.seat.ID, state.cluster, state.token, peers, state.source)
+
+
 class _Lifecycle:
     """The steps of `run_member`."""
 
@@ -144,6 +152,9 @@ class _Lifecycle:
                 await asyncio.sleep(_EARLY_POLL_SECONDS)
                 continue
             decision = self._decide(heard)
+            if decision.action is Action.ADOPT:
+                await self._adopt(decision)
+                continue
             if decision.action not in (Action.WAIT, Action.REPLACE):
                 return decision, heard
             if decision.action is Action.REPLACE and not has_offered:
@@ -155,6 +166,18 @@ class _Lifecycle:
             await asyncio.sleep(_EARLY_POLL_SECONDS if is_early else POLL_SECONDS)
             await files.recheck()
 
+    async def _adopt(self, decision: Decision) -> None:
+        """Take the next step. Keep reporting meanwhile, so that probes get a response."""
+        joining = _identity_in(decision) if decision.cluster else None
+        step = asyncio.create_task(self._files.adopt(joining, decision.floor.term + 1))
+        try:
+            while not step.done():
+                await self._waiting.report("the conversion of etcd's data", "")
+                await asyncio.wait([step], timeout=POLL_SECONDS)
+        finally:
+            step.cancel()
+        step.result()
+
     def _has_lost_cluster(self, founding: Decision) -> bool:
         """Whether this member has belonged to another cluster than the one that it founds, alone or
         after a peer that was quicker. Unlike in `is_same_cluster`, one without an origin is new.
@@ -163,13 +186,14 @@ class _Lifecycle:
         return old is not None and (new is None or old.origin not in (0, new.state.origin))
 
     def _prepare_join(self, decision: Decision) -> MemberIdentity:
-        assert decision.cluster is not None and decision.seat is not None
-        files, state, own = self._files, decision.cluster.state, decision.seat.ID
+        assert decision.cluster is not None
+        files, own = self._files, _identity_in(decision)
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
-        log.info("joining", extra={"cluster": f"{state.cluster:x}", "member": f"{own:x}"})
-        peers = [(member.ID, member.peerURLs) for member in state.members]
-        return MemberIdentity(own, state.cluster, state.token, peers, state.source)
+        log.info(
+            "joining", extra={"cluster": f"{own.cluster_id:x}", "member": f"{own.member_id:x}"}
+        )
+        return own
 
     # -- stopping
 

@@ -62,7 +62,8 @@ class StepDown:
 
     def removed_by_peer(self) -> None:
         """A peer has confirmed the removal, or the timeout has passed: stop."""
-        log.warning("this member was removed from the cluster; stopping")
+        # These are etcd's words, which its wrappers wait for.
+        log.warning("the member has been permanently removed from the cluster; stopping")
         self._confirmed = True
         self._shutdown.stop()
 

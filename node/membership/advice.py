@@ -64,6 +64,32 @@ _ADVICE = {
         " restart this member",
         "its data",
     ),
+    Reason.ETCD_PEERS: Advice(
+        "{data_dir} has etcd's files, which stay untouched until all members run esker: {missing}."
+        " Switch the others too. Until then, you can start etcd here again, and lose nothing. If a"
+        " member is gone for good, start etcd on the rest, and remove it with etcdctl. If they have"
+        " no quorum, restart the one with the most recent data once with --force-new-cluster",
+        "the other members to switch from etcd",
+    ),
+    Reason.ETCD_BEHIND: Advice(
+        "All members run esker, and {seat} has the most recent data. This member gets a copy once"
+        " that one has converted it; see its log",
+        "a peer to convert etcd's data",
+    ),
+    Reason.ETCD_NO_VOTE: Advice(
+        "{data_dir} has the files of an etcd member that is a learner, has no data yet, or was"
+        " removed. They stay untouched until the voters run esker. If it is still a member then, it"
+        " gets a copy",
+        "the other members to switch from etcd",
+    ),
+    Reason.ETCD_CONFLICT: Advice(
+        "{data_dir} has etcd's files, but {cluster} is running under esker, and does not continue"
+        " them: they were restored or put back, have later writes, or their member was removed. To"
+        " use them, stop that cluster, and restore or put back etcd's files on its members too. To"
+        " join it instead, and give up what only these files have, run {join}, and restart this"
+        " member with {settings}{without_force}",
+        "the other members to be restored",
+    ),
     Reason.DIVERGED: Advice("{finding}"),
     Reason.SEAT_USED: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
     Reason.NO_CLUSTER: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
@@ -285,7 +311,11 @@ def _why_missing(
     state = heard.at(urls)
     if state is None:
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
+        if reason is Reason.ETCD_PEERS:
+            return f"{name} still runs etcd or is down ({why})"
         return f"{name} does not respond ({why})"
+    if reason is Reason.ETCD_PEERS:
+        return f"{name} runs esker, but without its files from etcd (see its log)"
     if reason is Reason.MISSING_VOTERS:
         return f"{name} responds without its data (see its log)"
     if state.founds:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import NamedTuple, TypeGuard
 
 from esker.node.api.messages import Member
 from esker.node.membership.facts import (
@@ -45,6 +45,8 @@ class Action(Enum):
     """Move any files aside, and take the seat with an empty log."""
     REPLACE = auto()
     """Wait, and offer the cluster a new ID for the seat."""
+    ADOPT = auto()
+    """Convert etcd's files or, given a cluster to join, replace them with an empty log."""
     WAIT = auto()
     EXIT = auto()
 
@@ -56,6 +58,12 @@ class Reason(Enum):
     DIVERGED = "diverged"
     DUPLICATE = "duplicate"
     EMPTIED = "emptied"
+    ETCD_ADOPTED = "etcd-adopted"
+    ETCD_BEHIND = "etcd-behind"
+    ETCD_CONFLICT = "etcd-conflict"
+    ETCD_NEWEST = "etcd-newest"
+    ETCD_NO_VOTE = "etcd-no-vote"
+    ETCD_PEERS = "etcd-peers"
     FOREIGN = "foreign"
     INTACT = "intact"
     LISTENING = "listening"
@@ -116,6 +124,8 @@ def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
             return Decision(Action.WAIT, Reason.RESTORING)
         case Condition.DIVERGED:
             return Decision(Action.EXIT, Reason.DIVERGED)
+        case Condition.ETCD:
+            return _with_etcd_files(flags, directory.state, heard)
         case Condition.EMPTY:
             return _without_files(flags, directory, heard)
         case Condition.EMPTIED:
@@ -241,9 +251,8 @@ def _take_unused_seat(action: Action, flags: Flags, heard: Heard, home: _Home) -
     is_redundant = seat.isLearner or len(others) % 2 == 1
     if missing and not (is_redundant and len(without_log) < len(others) / 2):
         may_replace = flags.may_repair and cluster.has_leader and heard.seconds >= ELECTION_SECONDS
-        peers = {m.name or f"member {m.ID:x}": frozenset(m.peerURLs) for m in missing}
         action = Action.REPLACE if may_replace else Action.WAIT
-        return Decision(action, Reason.MISSING_VOTERS, *home, peers)
+        return Decision(action, Reason.MISSING_VOTERS, *home, _by_name(missing))
     # A floor could block a single other voter forever, if it lost an entry that it had not synced.
     positions = [state.position for state in logs.values()] if len(others) > 1 else []
     return Decision(action, Reason.SEAT_UNUSED, *home, floor=Position.furthest(*positions))
@@ -322,6 +331,57 @@ def _after_removal(flags: Flags, directory: Directory, heard: Heard) -> Decision
         if state.cluster == files.cluster and not files.is_same_cluster(state):
             return Decision(Action.EXIT, Reason.REMOVED_BY_OTHER, cluster)
     return Decision(Action.EXIT, Reason.REMOVED)
+
+
+# -- etcd's files
+
+
+def _with_etcd_files(flags: Flags, files: Description, heard: Heard) -> Decision:
+    """Once all members wait with etcd's files, the voter with the most recent log converts its own.
+
+    That log has every acknowledged write, as in an election. A quorum would be enough for that, but
+    two members that heard different quorums could both convert theirs.
+    """
+    assert files.etcd is not None
+    own = Cluster(files).get(files.member)
+    states = {m.ID: heard.at(frozenset(m.peerURLs)) for m in files.members}
+    at_seat = states.pop(files.member, None)
+    if _is_member(at_seat, files.cluster, files.member) and at_seat.process != heard.process:
+        return Decision(Action.EXIT, Reason.DUPLICATE, seat=own)
+    for cluster in clusters_in(heard.reports):
+        if cluster.state.cluster == files.cluster:
+            seat, adopted = cluster.get(files.member), cluster.state.adopted
+            has_everything = adopted is not None and files.etcd.last <= adopted
+            is_free = seat is not None and not cluster.has_started(seat)
+            if has_everything and is_free and not flags.force_new_cluster:
+                return Decision(Action.ADOPT, Reason.ETCD_ADOPTED, cluster, seat)
+            return Decision(Action.WAIT, Reason.ETCD_CONFLICT, cluster)
+    if own is None or (own.isLearner and not flags.force_new_cluster):
+        return Decision(Action.WAIT, Reason.ETCD_NO_VOTE)
+    progress = {files.member: files.etcd} | {
+        number: state.etcd
+        for number, state in states.items()
+        if _is_member(state, files.cluster, number) and state.etcd
+    }
+    if not flags.force_new_cluster:
+        expected = [m for m in files.members if m.name or not m.isLearner]
+        if missing := [m for m in expected if m.ID not in progress]:
+            return Decision(Action.WAIT, Reason.ETCD_PEERS, peers=_by_name(missing))
+        voters = [m for m in files.members if not m.isLearner]
+        newest = max(voters, key=lambda member: (progress[member.ID], member.ID))
+        if newest != own:
+            return Decision(Action.WAIT, Reason.ETCD_BEHIND, seat=newest)
+    # Clients such as Patroni reject a member whose term is lower than one that they have seen.
+    floor = Position(max(each.term for each in progress.values()))
+    return Decision(Action.ADOPT, Reason.ETCD_NEWEST, floor=floor)
+
+
+def _is_member(state: Description | None, cluster: int, member: int) -> TypeGuard[Description]:
+    return state is not None and (state.cluster, state.member) == (cluster, member)
+
+
+def _by_name(members: Sequence[Member]) -> dict[str, Urls]:
+    return {each.name or f"member {each.ID:x}": frozenset(each.peerURLs) for each in members}
 
 
 # -- Intact files
@@ -515,8 +575,8 @@ def _gives_way(flags: Flags, directory: Directory, other: Cluster) -> bool:
     is_larger = len(theirs.members) > len(files.members)
     if is_larger and other.has_leader:
         return True
-    if files.cluster != flags.cluster_id or directory.removed:
-        return False  # It was restored or forced, so the operator wants it.
+    if files.cluster != flags.cluster_id or directory.removed or files.adopted:
+        return False  # It was restored, forced or adopted, so the operator wants it.
     has_grown = has_same_id and is_larger and theirs.index > files.index
     return has_grown or files.revision == 1 < theirs.revision
 

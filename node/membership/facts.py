@@ -53,7 +53,7 @@ class Flags(NamedTuple):
             peers,
             token,
             founder_id=new_id(first_urls, token),
-            cluster_id=new_cluster_id(first_members(listed, token), token),
+            cluster_id=new_cluster_id(first_members(listed, token)),
             is_existing=config.initial_cluster_state == "existing",
             force_new_cluster=config.force_new_cluster,
             may_repair=config.self_repair and not config.force_new_cluster,
@@ -90,6 +90,8 @@ class Condition(Enum):
     """It is intact, but the cluster has removed its member."""
     DIVERGED = auto()
     RESTORING = auto()
+    ETCD = auto()
+    """It has etcd's files."""
 
 
 class Directory(NamedTuple):

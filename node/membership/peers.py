@@ -24,6 +24,7 @@ from esker.node.apply.members import NOT_STARTED, Members, listed, past_at, urls
 from esker.node.config.peer_urls import check_peer_urls
 from esker.node.replication.replica import Replica
 from esker.node.storage.bootstrap import MemberIdentity
+from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.errors import Diverged
 from esker.raft.core.types import NONE, Position
 
@@ -41,6 +42,7 @@ class Description(msgspec.Struct):
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
     - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
+    - `etcd`: its directory still has etcd's files, which have come this far.
     - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
       only the URLs at which a member has started, which includes the sender's own.
     """
@@ -64,11 +66,13 @@ class Description(msgspec.Struct):
     new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
     replaces: int = 0
     to: int = 0
+    etcd: EtcdProgress | None = None
     former_urls: list[str] = []
     ancestor: int = 0
     root: int = 0
     restored_at: dict[str, int] = {}
     started_at: dict[str, int] = {}
+    adopted: tuple[int, int] | None = None
 
     @property
     def urls(self) -> frozenset[str]:
@@ -115,6 +119,7 @@ def description_of(
         root=members.root,
         restored_at=restored_at,
         started_at=members.started_at,
+        adopted=members.adopted,
     )
 
 

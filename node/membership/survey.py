@@ -39,7 +39,7 @@ def announcement(
     """What a waiting member says about itself. It lists no members, since it speaks for none."""
     files = directory.state
     answer = Description(0, [], files.origin, files.cluster, member=files.member)
-    answer.process, answer.position = heard.process, files.position
+    answer.process, answer.position, answer.etcd = heard.process, files.position, files.etcd
     is_intact = directory.condition in (Condition.INTACT, Condition.RESTORED)
     answer.is_damaged = not directory.is_empty and (
         not is_intact or decision.action is Action.REPLACE

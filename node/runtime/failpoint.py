@@ -52,7 +52,16 @@ FAILPOINTS = {
     "backend.before_commit": "a backend batch is about to be committed",
     "backend.after_commit": "the batch is durable, but not reported yet",
 }
-"""Every failpoint, with the state of the disk when it is hit."""
+"""The failpoints of a running member, with the state of the disk when each is hit."""
+
+ADOPTION_FAILPOINTS = {
+    "adopt.before_build": "the directories for the new files exist",
+    "adopt.after_convert": "the database is converted, but lacks the log's tail and the members",
+    "adopt.after_replay": "the database is complete; there is no WAL yet",
+    "adopt.before_commit": "the new files are complete; etcd's are still in place",
+    "adopt.after_rename": "one more file or directory has been moved",
+}
+ALL_FAILPOINTS = FAILPOINTS | ADOPTION_FAILPOINTS
 
 Hit = Callable[[str], None]
 
@@ -82,7 +91,7 @@ def read_failpoints(environment: Mapping[str, str]) -> Hit:
     counters = {name: itertools.count(1) for name in actions}
 
     def hit(name: str) -> None:
-        assert name in FAILPOINTS, f"failpoint {name} is hit but not registered"
+        assert name in ALL_FAILPOINTS, f"failpoint {name} is hit but not registered"
         if name not in actions:
             return
         count = next(counters[name])
@@ -98,8 +107,10 @@ def read_failpoints(environment: Mapping[str, str]) -> Hit:
 
 def _parse(name: str, action: str) -> tuple[int | None, int]:
     """Return (milliseconds to sleep or None to exit, the hit that triggers it or 0 without `@`)."""
-    if name not in FAILPOINTS:
-        raise UnknownFailpoint(f"unknown failpoint {name!r}; valid names: {', '.join(FAILPOINTS)}")
+    if name not in ALL_FAILPOINTS:
+        raise UnknownFailpoint(
+            f"unknown failpoint {name!r}; valid names: {', '.join(ALL_FAILPOINTS)}"
+        )
     match = _ACTION.fullmatch(action)
     if match is None:
         raise UnknownFailpoint(

@@ -31,13 +31,14 @@ from esker.node.apply.txn import options_of
 from esker.node.kv.reader import Reader
 from esker.node.replication.validate import check_range
 from esker.node.runtime.callbacks import wait_for_result
-from esker.node.services.request_tasks import Checkpoint
+from esker.node.services.request_tasks import RequestTasks
 
 
 def check_range_stream(request: RangeRequest) -> None:
-    """Raise if the request is invalid, or asks for anything but all keys in ascending order."""
+    """Raise if the request is invalid, or has a filter or an explicit order that etcd rejects."""
     check_range(request)
-    if request.sort_order == SortOrder.DESCEND or request.sort_target != SortTarget.KEY:
+    is_by_key = (request.sort_target, request.sort_order) == (SortTarget.KEY, SortOrder.ASCEND)
+    if request.sort_order != SortOrder.NONE and not is_by_key:
         raise RequestFailed(UNIMPLEMENTED, "RangeStream does not support custom sort orders")
     if has_filters(options_of(request)):
         raise RequestFailed(UNIMPLEMENTED, "RangeStream does not support revision filters")
@@ -46,9 +47,9 @@ def check_range_stream(request: RangeRequest) -> None:
 class RangeStreamService:
     """Streams ranges from the state that `reader` reads."""
 
-    def __init__(self, reader: Reader, checkpoint: Checkpoint) -> None:
+    def __init__(self, reader: Reader, tasks: RequestTasks) -> None:
         self._reader = reader
-        self._checkpoint = checkpoint
+        self._tasks = tasks
 
     async def range_stream(
         self, request: RangeRequest, caller: Caller
@@ -57,6 +58,10 @@ class RangeStreamService:
 
         Raises what Range does, and Compacted if a compaction overtakes the stream.
         """
+        if request.sort_target != SortTarget.KEY:
+            async for response in self._sorted(request, caller):
+                yield response
+            return
         counting = replace(request, count_only=True)
         total = await wait_for_result(lambda done: self._reader.read(counting, done, caller))
         wanted = min(total.count, request.limit) if request.limit > 0 else total.count
@@ -68,11 +73,25 @@ class RangeStreamService:
         store, span = self._reader.replica.store, Span(request.key, request.range_end)
         parts = store.view().parts(span, revision, wanted, keys_only=request.keys_only)
         while wanted:
-            await self._checkpoint(SLICE_BYTES)
+            await self._tasks.checkpoint(SLICE_BYTES)
             for kvs in kv_slices(self._next_part(store, revision, parts)):
                 wanted -= len(kvs)
                 last = RangeResponse(total.revision, kvs, more, total.count)
                 yield RangeStreamResponse(RangeResponse(0, kvs) if wanted else last)
+
+    async def _sorted(
+        self, request: RangeRequest, caller: Caller
+    ) -> AsyncGenerator[RangeStreamResponse, None]:
+        """Sorting needs the whole range. etcd sorts each message by itself, and can skip keys."""
+        hold = self._tasks.hold()
+        whole = await wait_for_result(lambda done: self._reader.read(request, done, caller, hold))
+        left = len(whole.kvs)
+        if not left:
+            yield RangeStreamResponse(whole)
+        for kvs in kv_slices(whole.kvs):
+            await self._tasks.scheduler.checkpoint()
+            left -= len(kvs)
+            yield RangeStreamResponse(RangeResponse(0, kvs) if left else replace(whole, kvs=kvs))
 
     def _next_part(
         self, store: Store, revision: int, parts: Iterator[tuple[int, StoredPairs]]

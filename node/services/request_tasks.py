@@ -67,12 +67,17 @@ class RequestTasks:
         Call this before each step that can take milliseconds. Otherwise a client with a thousand
         calls would get a thousand such steps in one loop iteration.
         """
-        account = self.scheduler.task_client
-        if account is not None:
-            hold = self._holds.setdefault(asyncio.current_task(), Hold(account))
-            if not hold.try_resize(size):
-                await wait_for_callback(lambda granted: hold.wait(size, granted))
+        hold = self.hold()
+        if hold is not None and not hold.try_resize(size):
+            await wait_for_callback(lambda granted: hold.wait(size, granted))
         await self.scheduler.checkpoint()
+
+    def hold(self) -> Hold | None:
+        """Return the memory of the running task, or None if it works for no client."""
+        account = self.scheduler.task_client
+        if account is None:
+            return None
+        return self._holds.setdefault(asyncio.current_task(), Hold(account))
 
     def handler(
         self, method: Callable[[Any, Caller], Coroutine[Any, Any, Any]]

@@ -44,8 +44,6 @@ FIRST_INDEX = 1
 FIRST_TERM = 1
 BUILDING = "restoring"
 """The subdirectory of the data directory in which a restore builds the member."""
-ETCD_DATABASE = "db"
-"""The name of etcd's database file in member/snap/."""
 CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
 
 
@@ -198,23 +196,11 @@ async def open_data(
     The caller must hold `lock_member` if another process might use the directory.
     """
     disk, directories = opener.disk, Directories.of(config)
-    reject_etcd_data(config, disk)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
     if disk.exists(directories.wal):
         return await _reopen(config, opener, directories)
     return _create(config, opener, directories, joining, source=source, floor=floor)
-
-
-def reject_etcd_data(config: NodeConfig, disk: Disk) -> None:
-    """Raise BootstrapError if the data directory is etcd's."""
-    database = os.path.join(Directories.of(config).snap, ETCD_DATABASE)
-    if disk.exists(database):
-        raise BootstrapError(
-            f"{config.data_dir} contains etcd data. Convert it into a new directory with"
-            f" `eskerctl snapshot restore {database} --skip-hash-check --data-dir ...`, or copy the"
-            " keys from the running etcd with `eskerctl make-mirror`"
-        )
 
 
 def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
@@ -295,7 +281,7 @@ def _write_initial_state(
     members.restore()
     first = first_members(config.initial_cluster, token)
     if not members.list():
-        members.bootstrap(first, token, source)
+        members.bootstrap(first, source)
         backend.end_entries(FIRST_INDEX, FIRST_TERM)
     elif members.list() != first:
         raise BootstrapError(

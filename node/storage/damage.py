@@ -21,6 +21,7 @@ from itertools import count
 from esker.mvcc.errors import CorruptionError
 from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import DataLost, Directories
+from esker.node.storage.etcd_files.wal import segments_in
 from esker.node.storage.verification import salvageable_database
 from esker.raft.core.errors import EntriesLost
 from esker.raft.wal.disk import Disk
@@ -156,7 +157,11 @@ def move_away_command(config: NodeConfig) -> str:
     suffixes = (f".old-{number}" for number in count(1))
     suffix = next(s for s in suffixes if not any(os.path.lexists(path + s) for path in paths))
     present = [path for path in paths if os.path.lexists(path)] or paths
-    return " && ".join(shlex.join(["mv", path, path + suffix]) for path in present)
+    steps = [shlex.join(["mv", path, path + suffix]) for path in present]
+    if config.wal_dir and segments_in(config.wal_dir):  # They are etcd's.
+        source, target = shlex.quote(config.wal_dir), shlex.quote(directories.wal + suffix)
+        steps += [f"mkdir -p {target}", f"mv {source}/*.wal {target}"]
+    return " && ".join(steps)
 
 
 def salvage_advice(config: NodeConfig) -> str:

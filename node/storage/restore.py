@@ -130,17 +130,23 @@ def copy_database(path: str, backend: str, bump_revision: int, advance: Advance)
 
     Raises ConversionError, CorruptionError, NewerFormat, lmdb.Error or OSError.
     """
+    with first_generation(backend) as data:
+        if is_etcd_file(path):
+            to_esker(path, data, advance)
+        else:
+            rewrite(path, data)
+        with open_tables(backend) as (environment, tables):
+            drop_cluster_state(environment, tables)
+            if bump_revision:
+                _bump_revision(environment, tables, bump_revision)
+
+
+@contextlib.contextmanager
+def first_generation(backend: str) -> Iterator[str]:
+    """Yield the path for a new backend's data file, and durably make that file the current one."""
     directory = os.path.join(backend, GENERATION)
     os.makedirs(directory, mode=0o700)
-    data = os.path.join(directory, "data.mdb")
-    if is_etcd_file(path):
-        to_esker(path, data, advance)
-    else:
-        rewrite(path, data)
-    with open_tables(backend) as (environment, tables):
-        drop_cluster_state(environment, tables)
-        if bump_revision:
-            _bump_revision(environment, tables, bump_revision)
+    yield os.path.join(directory, "data.mdb")
     current = os.path.join(backend, "CURRENT")
     with open(os.open(current, os.O_WRONLY | os.O_CREAT, 0o600), "w") as file:
         file.write(f"{GENERATION}\n")

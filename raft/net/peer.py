@@ -164,7 +164,10 @@ class Peer:
         self.stream = stream
         self._refusals = 0
         self._warnings.clear()
-        log.info("peer %s (%x): connected", self.url, self.member)
+        # These are etcd's words, which its wrappers wait for.
+        log.info(
+            "established TCP streaming connection with remote peer %s (%x)", self.url, self.member
+        )
         try:
             await stream.closed
         finally:

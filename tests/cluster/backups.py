@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 import urllib.request
+from collections.abc import Iterable
 from itertools import cycle
 from pathlib import Path
 from typing import Any, Self
@@ -22,7 +23,7 @@ from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdKeyValue
 from tests.cluster.client import NO_RESPONSE, ApiError, Client, KeyValue, b64
 from tests.cluster.eskerctl import environment, ok
-from tests.cluster.harness import ROOT, Cluster, free_port, wait_until
+from tests.cluster.harness import ROOT, Cluster, Member, free_port, wait_until
 
 State = dict[bytes, KeyValue]
 
@@ -103,7 +104,9 @@ def served(client: Client, **options: Any) -> State:
     return {kv.key: kv for kv in client.everything(**options)}
 
 
-def restore_into(cluster: Cluster, snapshot: Path, etcdutl: str = "", *options: str) -> None:
+def restore_into(
+    cluster: Iterable[Member], snapshot: Path, etcdutl: str = "", *options: str
+) -> None:
     """Create the data directories of a stopped cluster, with `etcdutl` if it runs etcd."""
     for member in cluster:
         member.wipe()

@@ -85,7 +85,7 @@ class ApiServer:
             self._url,
             headers={"Authorization": f"Bearer {TOKEN}"},
             connector=aiohttp.TCPConnector(ssl=self._trust, limit=0),
-            timeout=aiohttp.ClientTimeout(total=None, sock_read=90),
+            timeout=aiohttp.ClientTimeout(total=None, sock_read=240),
         )
         try:
             await self._wait_ready()

@@ -1,23 +1,32 @@
-"""The runbooks docs/restore.md and docs/moving-with-a-backup.md, under a running API server."""
+"""The runbooks docs/restore.md and docs/moving-from-etcd.md, under a running API server."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import json
+import os
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
+from tests.bench.kubernetes_traffic import Snapshot
+from tests.cluster import test_adoption
 from tests.cluster.backups import BackupProcess, restore_into
+from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
-from tests.cluster.etcd_programs import ANY_ETCD, needs_etcd
+from tests.cluster.etcd_programs import ANY_ETCD, REFERENCE, needs_etcd, needs_reference, started
 from tests.cluster.harness import Cluster, free_port, wait_until
 from tests.cluster.kubernetes import ApiServer, Event
+from tests.cluster.operating import says
 from tests.cluster.test_kubernetes import CONFIG_MAPS, PROGRAM
 from tests.cluster.test_kubernetes import pytestmark as pytestmark  # noqa: PLC0414
+from tests.cluster.test_tls import secure_cluster
 
 
 async def create(server: ApiServer, name: str) -> None:
@@ -67,12 +76,12 @@ async def test_a_restore_to_a_time_replaces_the_caches(cluster: Cluster, tmp_pat
             cluster.end()
             await asyncio.to_thread(restore_into, cluster, file)
             await asyncio.to_thread(cluster.start)
-            started = time.monotonic()
+            began = time.monotonic()
 
             # 410 Gone is what makes a client list again.
             with pytest.raises(AssertionError, match=r"'code': 410"):
                 await old_watch
-            print(f"the cache was replaced after {time.monotonic() - started:.1f} s")
+            print(f"the cache was replaced after {time.monotonic() - began:.1f} s")
             assert await versions(server, resourceVersion="0") == original
             assert await versions(server) == original
             events = server.watch(CONFIG_MAPS, (await server.pages(CONFIG_MAPS, 100))[0])
@@ -84,7 +93,7 @@ async def test_a_restore_to_a_time_replaces_the_caches(cluster: Cluster, tmp_pat
 
 async def switch(etcd: Cluster, esker: Cluster, backup: BackupProcess, private: str) -> None:
     """The steps of the downtime. Only the backup knows etcd's `private` URL."""
-    started = time.monotonic()
+    began = time.monotonic()
     etcd.end()
     etcd[0].client_url = private
     await asyncio.to_thread(etcd.start)
@@ -94,15 +103,12 @@ async def switch(etcd: Cluster, esker: Cluster, backup: BackupProcess, private: 
         *(asyncio.to_thread(ok, *replay, f"--data-dir={each.data_dir}", at="") for each in esker)
     )
     await asyncio.to_thread(esker.start)
-    print(f"esker was healthy {time.monotonic() - started:.1f} s after etcd stopped serving")
+    print(f"esker was healthy {time.monotonic() - began:.1f} s after etcd stopped serving")
 
 
-@needs_etcd
-async def test_a_watch_outlives_a_move_from_etcd(new_cluster: NewCluster, tmp_path: Path) -> None:
-    etcd, esker, file = new_cluster(1), new_cluster(3), tmp_path / "early.db"
-    etcd[0].command = (ANY_ETCD.etcd,)
-    public, private = etcd.start()[0].client_url, f"http://127.0.0.1:{free_port()}"
-    esker[0].client_url = public
+@asynccontextmanager
+async def under_load(server: ApiServer) -> AsyncIterator[None]:
+    """Create objects before, during and after the block. One watch must see each of them."""
     written: list[float] = []
     events: list[Event] = []
 
@@ -120,28 +126,73 @@ async def test_a_watch_outlives_a_move_from_etcd(new_cluster: NewCluster, tmp_pa
         count = len(written) + 20
         await asyncio.to_thread(wait_until, "events arrive", lambda: len(events) >= count, 120)
 
+    async with server, asyncio.TaskGroup() as group:
+        start = (await server.pages(CONFIG_MAPS, 100))[0]
+        tasks = [group.create_task(follow(start)), group.create_task(write())]
+        await wait_more_events()
+        yield
+        await wait_more_events()
+        for task in tasks:
+            task.cancel()
+        after = await versions(server)
+    names = [f"map-{number}" for number in range(len(events))]
+    assert events == [Event("ADDED", name, after[name]) for name in names]
+    print(f"writes paused for {max(b - a for a, b in itertools.pairwise(written)):.1f} s")
+
+
+@needs_etcd
+async def test_a_watch_outlives_a_move_from_etcd(new_cluster: NewCluster, tmp_path: Path) -> None:
+    etcd, esker, file = new_cluster(1), new_cluster(3), tmp_path / "early.db"
+    etcd[0].command = (ANY_ETCD.etcd,)
+    public, private = etcd.start()[0].client_url, f"http://127.0.0.1:{free_port()}"
+    esker[0].client_url = public
     with BackupProcess(tmp_path / "backup", f"{public},{private}", tmp_path / "log") as backup:
-        async with (
-            ApiServer(PROGRAM, tmp_path / "api", [public]) as server,
-            asyncio.TaskGroup() as group,
-        ):
-            start = (await server.pages(CONFIG_MAPS, 100))[0]
-            tasks = [group.create_task(follow(start)), group.create_task(write())]
-            await wait_more_events()
+        async with under_load(ApiServer(PROGRAM, tmp_path / "api", [public])):
             await wait_backed_up(backup, etcd)
             restore = ("backup", "restore", backup.destination, str(file), "--bump-revision=0")
             await asyncio.to_thread(ok, *restore, at="")
             await asyncio.to_thread(restore_into, esker, file)
-            await wait_more_events()
-            before = await versions(server)
-
             await switch(etcd, esker, backup, private)
-            await wait_more_events()
-            for task in tasks:
-                task.cancel()
-            after = await versions(server)
 
-    assert before.items() <= after.items()
-    names = [f"map-{number}" for number in range(len(events))]
-    assert events == [Event("ADDED", name, after[name]) for name in names]
-    print(f"writes paused for {max(b - a for a, b in itertools.pairwise(written)):.1f} s")
+
+@needs_reference
+async def test_a_watch_outlives_an_adoption(tmp_path: Path) -> None:
+    """With TLS and users. ADOPTION_SCALE=0.47 adds about 1 GB of data, to measure the pause."""
+    authority = Authority(tmp_path / "tls")
+    ca, (certificate, key) = authority.certificate, authority.issue("root")
+    root = f"--cacert={ca}", f"--cert={certificate}", f"--key={key}", "--command-timeout=120s"
+    flags = f"--etcd-cafile={ca}", f"--etcd-certfile={certificate}", f"--etcd-keyfile={key}"
+
+    def hashes(*more: str) -> set[int]:
+        return {test_adoption.hash_of(member, *root, *more) for member in cluster}
+
+    def switch_one_by_one() -> None:
+        for member in cluster.members[:2]:
+            test_adoption.switch([member])
+            says(member, "found etcd's files")
+        status = json.loads(ok("endpoint", "status", "-w=json", *root, at=cluster[2].client_url))
+        test_adoption.switch([cluster[2]])
+        switched = time.monotonic()
+        wait_until("all serve", lambda: all("build=" in each.log() for each in cluster), 300)
+        size = status[0]["Status"]["dbSize"]
+        print(f"{size} bytes: all served {time.monotonic() - switched:.1f} s after the last switch")
+
+    with secure_cluster(tmp_path / "cluster", authority, clients=True) as cluster:
+        if scale := float(os.environ.get("ADOPTION_SCALE", "0")):
+            file = Snapshot(tmp_path / "large.db", scale).path
+            restore_into(cluster, file, REFERENCE.etcdutl, "--skip-hash-check")
+        at = all_of(started(cluster, REFERENCE))
+        for command in ("user add root --no-password", "auth enable"):
+            ok(*command.split(), *root, at=at)
+        urls = [each.client_url for each in cluster]
+        server = ApiServer(PROGRAM, tmp_path / "api", urls, *flags, "--etcd-prefix=/live")
+        async with under_load(server):
+            header = json.loads(ok("get", "a", "-w=json", *root, at=at))["header"]
+            before = await asyncio.to_thread(hashes, f"--rev={header['revision']}")
+            await asyncio.to_thread(switch_one_by_one)
+        assert hashes(f"--rev={header['revision']}") == before
+        latest = hashes()
+        test_adoption.go_back(cluster, REFERENCE, *root)
+        cluster.start()
+        assert len(latest) == 1 and hashes() == latest
+        assert "true" in ok("auth", "status", *root, at=at)

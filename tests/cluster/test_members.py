@@ -322,7 +322,7 @@ def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) ->
         wait_until("it connects to others", lambda: "esker.peer" in old.log()[start:])
         for member in (one, two):
             member.resume()
-        wait_until("it is accepted", lambda: old.log()[start:].count(": connected") >= 2)
+        wait_until("it is accepted", lambda: old.log()[start:].count("established TCP") >= 2)
         # If the new members requested its vote, it would see that its log is longer and become
         # their leader.
         old.pause()

@@ -60,7 +60,7 @@ def rows_of(backend: MemoryBackend) -> Rows:
 def first_rows() -> Rows:
     backend = MemoryBackend()
     first = [Row(number, f"n{number}", [f"http://n{number}:1"]) for number in (1, 2, 3)]
-    Members(backend).bootstrap(first, "token")
+    Members(backend).bootstrap(first)
     return rows_of(backend)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -68,9 +69,9 @@ async def compare(history: list[Any], request: RangeRequest, meanwhile: list[lis
         for each in meanwhile.pop() if meanwhile else ():
             change(store, *each)
 
-    messages = []
+    tasks, messages = SimpleNamespace(checkpoint=checkpoint), []
     try:
-        async for each in RangeStreamService(parts.reader, checkpoint).range_stream(request, None):
+        async for each in RangeStreamService(parts.reader, tasks).range_stream(request, None):
             assert type(each) is RangeStreamResponse
             messages.append(on_the_wire(each).range_response)
     except Compacted:

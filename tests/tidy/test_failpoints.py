@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from esker.node.runtime.failpoint import FAILPOINTS
+from esker.node.runtime.failpoint import ALL_FAILPOINTS
 from tests.tidy.source import IN_ONE_PROCESS, PACKAGES, modules
 
 pytestmark = IN_ONE_PROCESS
@@ -23,15 +23,15 @@ def hit_names() -> set[str]:
                 case ast.Constant(value=str(name)):
                     found.add(name)
                 case ast.JoinedStr(values=[ast.FormattedValue(), ast.Constant(value=str(end))]):
-                    found.update(name for name in FAILPOINTS if name.endswith(end))
+                    found.update(name for name in ALL_FAILPOINTS if name.endswith(end))
                 case ast.JoinedStr(values=[ast.Constant(value=str(start)), *_]):
-                    found.update(name for name in FAILPOINTS if name.startswith(start))
+                    found.update(name for name in ALL_FAILPOINTS if name.startswith(start))
     return found
 
 
 def test_every_hit_is_registered() -> None:
-    assert hit_names() - FAILPOINTS.keys() == set()
+    assert hit_names() - ALL_FAILPOINTS.keys() == set()
 
 
 def test_every_failpoint_is_hit_somewhere() -> None:
-    assert FAILPOINTS.keys() - hit_names() == set()
+    assert ALL_FAILPOINTS.keys() - hit_names() == set()

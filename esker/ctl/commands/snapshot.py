@@ -14,8 +14,9 @@ from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
 from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.runtime.sizes import human_bytes
-from esker.node.storage.bootstrap import BUILDING, ETCD_DATABASE, Directories
+from esker.node.storage.bootstrap import BUILDING, Directories
 from esker.node.storage.etcd_files.convert import ConversionError, append_digest, to_etcd
+from esker.node.storage.etcd_files.directory import DATABASE
 from esker.node.storage.restore import RestoreError, needs_revision_bump, restore_snapshot
 from esker.node.storage.verification import verify_backup, verify_member
 from esker.raft.wal.replay import NewerWal
@@ -65,7 +66,8 @@ def status(args: Sequence[str]) -> None:
     """Show a snapshot's hash, revision, key count and size: snapshot status <filename>."""
     path = single_arg(args, "snapshot status expects one argument")
     found = summarize(path)
-    row = (f"{found.hash:x}", str(found.revision), str(found.keys), human_bytes(found.size))
+    size = human_bytes(found.size)
+    row = (f"{found.hash:x}", str(found.revision), str(found.keys), size, found.version)
     emit(
         simple=[", ".join(row)],
         json=lambda: {
@@ -73,14 +75,16 @@ def status(args: Sequence[str]) -> None:
             "revision": found.revision,
             "totalKey": found.keys,
             "totalSize": found.size,
+            "version": found.version,
         },
         fields=[
             ("Hash", found.hash),
             ("Revision", found.revision),
             ("Keys", found.keys),
             ("Size", found.size),
+            ("Version", found.version),
         ],
-        table=(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"), [row]),
+        table=(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"), [row]),
     )
 
 
@@ -124,7 +128,7 @@ def verify(args: Sequence[str], wal_dir: str) -> None:
         if not os.path.isdir(path):
             require_complete(path)
             verdicts = verify_backup(path)
-        elif os.path.exists(etcd := os.path.join(directories.snap, ETCD_DATABASE)):
+        elif os.path.isfile(etcd := os.path.join(directories.snap, DATABASE)):
             fail(f"{path} belongs to etcd. Stop etcd and verify the file {etcd}")
         elif not any(map(os.path.exists, directories)):
             fail(f"{path} is not the data directory of a member")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import BinaryIO
 
@@ -48,10 +48,10 @@ def is_etcd_file(path: str) -> bool:
         return is_bbolt(file.read(HEAD_BYTES))
 
 
-def to_esker(source: str, target: str, advance: Advance) -> None:
+def to_esker(source: str, target: str, advance: Advance, without: Collection[str] = ()) -> None:
     """Convert the etcd file `source` into a new, synced file in esker's format.
 
-    Raises ConversionError if `source` is damaged.
+    The tables `without` stay empty. Raises ConversionError if `source` is damaged.
     """
     left = os.path.getsize(source)
 
@@ -61,9 +61,10 @@ def to_esker(source: str, target: str, advance: Advance) -> None:
         advance(done, left)
 
     def rows(table: str) -> Iterator[Row]:
-        return _translated(opened, table) if table in BUCKETS else iter(())
+        is_wanted = table in BUCKETS and table not in without
+        return _translated(opened, table) if is_wanted else iter(())
 
-    with _opened(source) as opened:
+    with open_etcd_file(source) as opened:
         write_file(target, left, TABLES, rows, written)
 
 
@@ -72,7 +73,7 @@ def check_etcd_file(path: str) -> None:
     ConversionError if it is damaged.
     """
     index = IndexRestore()
-    with _opened(path) as opened:
+    with open_etcd_file(path) as opened:
         for table in BUCKETS:
             for batch, _ in batches(_translated(opened, table)):
                 try:
@@ -83,12 +84,12 @@ def check_etcd_file(path: str) -> None:
 
 def etcd_rows(path: str, table: str) -> Iterator[Row]:
     """Yield a table of an etcd file in esker's format. Raises ConversionError if it is damaged."""
-    with _opened(path) as opened:
+    with open_etcd_file(path) as opened:
         yield from _translated(opened, table)
 
 
 @contextmanager
-def _opened(path: str) -> Iterator[BboltFile]:
+def open_etcd_file(path: str) -> Iterator[BboltFile]:
     """Open etcd's file. A DamagedFile in the `with` block becomes a ConversionError."""
     with open(path, "rb", buffering=0) as file:
         try:

@@ -4,6 +4,7 @@
     key              revision                   KeyValue (protobuf)
     meta             scheduledCompactRev        revision
     meta             finishedCompactRev         revision
+    meta             storageVersion             text
     lease            lease id                   EtcdLease (protobuf)
     alarm            EtcdAlarm (protobuf)       empty
     auth             authEnabled, authRevision  one byte; eight bytes
@@ -20,8 +21,7 @@ etcd ignores the last two buckets, but keeps them in its own snapshots. The quot
 limits: etcd may change the keys, so esker counts them again.
 
 A restore creates a new cluster with a new log. It needs the members only for their addresses, and
-all other rows are dropped. There is no `storageVersion` either, so that etcd 3.4 to 3.7 all start
-on the file; 3.6 and later add their own.
+all other rows are dropped.
 """
 
 from __future__ import annotations
@@ -131,6 +131,12 @@ BUCKETS = {
 """etcd's bucket name for each converted table."""
 EMPTY_BUCKETS = (b"cluster", b"members_removed")
 """Buckets that etcd requires, although a restore empties them."""
+
+STORAGE_VERSION_KEY = b"storageVersion"
+_STORAGE_VERSION = b"3.6.0"
+"""3.7 has the same schema and accepts this, whereas 3.6 would not start on 3.7.0. Earlier releases
+ignore it.
+"""
 
 _REVISIONS = {
     b"finishedCompactRev": FINISHED_COMPACTED_REV,
@@ -290,6 +296,7 @@ def _meta_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for name, ours in _REVISIONS.items():
         if ours in found:
             yield name, row_key(decode_int(found[ours]), 0)
+    yield STORAGE_VERSION_KEY, _STORAGE_VERSION
 
 
 def _leases_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:

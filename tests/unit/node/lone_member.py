@@ -154,7 +154,7 @@ class LoneMember:
 
     def set_members(self, *members: Member) -> None:
         """Give the cluster a member list. Without this, it is empty."""
-        self.parts.replica.applier.members.bootstrap(members, "token")
+        self.parts.replica.applier.members.bootstrap(members)
 
     def set_snapshot(self, directory: Path, data: bytes) -> BinaryIO:
         """Make `data` the next snapshot. Returns the file, which the member must close."""

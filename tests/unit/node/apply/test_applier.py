@@ -315,7 +315,7 @@ def test_bytes_of_another_version_stop_the_node(machine: Machine) -> None:
 
 def a_cluster(machine: Machine) -> list[Member]:
     members = first_members({"a": ["http://a:1"], "b": ["http://b:1"]}, "token")
-    machine.members.bootstrap(members, "token")
+    machine.members.bootstrap(members)
     return members
 
 

@@ -39,7 +39,7 @@ def backend() -> MemoryBackend:
 def members(backend: MemoryBackend) -> Members:
     """Three first voters and one learner that has not started."""
     members = Members(backend)
-    members.bootstrap(first_members(CLUSTER, "token"), "token")
+    members.bootstrap(first_members(CLUSTER, "token"))
     members.apply(change(ADD, A_LEARNER))
     return members
 
@@ -67,7 +67,7 @@ def test_every_first_member_computes_the_same_ids() -> None:
     assert first_members(CLUSTER, "token") == first_members(shuffled, "token")
     first = first_members(CLUSTER, "token")
     assert [member.ID for member in first] == sorted(member.ID for member in first)
-    assert new_cluster_id(first, "token") == new_cluster_id(first, "token")
+    assert new_cluster_id(first) == new_cluster_id(reversed(first))
 
 
 def test_ids_differ_by_urls_token_and_salt() -> None:
@@ -78,7 +78,6 @@ def test_ids_differ_by_urls_token_and_salt() -> None:
         new_id(["http://a:1", "http://a:2"], "token"),
         new_id(["http://a:1"], "token", "1"),
         new_id(["http://a:1"], "token", "2"),
-        new_id(["http://a:1", "token"], ""),
         new_cluster_id([Member(1)], "token"),
         new_cluster_id([Member(1)], "other"),
     ]
@@ -86,10 +85,10 @@ def test_ids_differ_by_urls_token_and_salt() -> None:
     assert all(0 < number < 2**64 for number in ids)
 
 
-def test_an_id_is_forever_the_same() -> None:
-    """Every data directory has such ids, so the function may not change."""
-    assert new_id(["http://127.0.0.1:2380"], "etcd-cluster") == 0x63051E62AF32E0C5
-    assert new_cluster_id([Member(1), Member(2)], "etcd-cluster") == 0x654A7581D84B7EAD
+def test_the_ids_are_etcds() -> None:
+    """These are in the log of every etcd that is started without flags."""
+    (member,) = first_members({"default": ["http://localhost:2380"]}, "etcd-cluster")
+    assert (member.ID, new_cluster_id([member])) == (0x8E9E05C52164694D, 0xCDF818194E3A8C32)
 
 
 # -- the first configuration
@@ -100,16 +99,16 @@ def test_bootstrap_is_all_there_is_in_the_rows(backend: MemoryBackend) -> None:
     members.restore()
     assert (members.list(), members.cluster_id, members.conf_state) == ([], 0, ConfState())
     first = first_members(CLUSTER, "token")
-    members.bootstrap(first, "token")
+    members.bootstrap(first)
     assert members.list() == first
     assert members.conf_state == ConfState(voters=tuple(member.ID for member in first))
-    assert members.cluster_id == new_cluster_id(first, "token")
+    assert members.cluster_id == new_cluster_id(first)
     assert same_after_restart(members, backend)
 
 
 def test_bootstrap_only_once(members: Members) -> None:
     with pytest.raises(AssertionError):
-        members.bootstrap(first_members(CLUSTER, "token"), "token")
+        members.bootstrap(first_members(CLUSTER, "token"))
 
 
 # -- rejected changes
@@ -197,7 +196,7 @@ def test_an_added_member_is_named_in_the_response(members: Members) -> None:
 def test_every_prefix_of_changes_is_in_the_rows(backend: MemoryBackend) -> None:
     """etcd kept two copies of the membership, which drifted apart over restarts."""
     members = Members(backend)
-    members.bootstrap(first_members(CLUSTER, "token"), "token")
+    members.bootstrap(first_members(CLUSTER, "token"))
     steps = [
         lambda: members.apply(change(ADD, A_LEARNER)),
         lambda: members.publish(MemberAttributesRequest(A_LEARNER.ID, "l", ["http://l:2"])),

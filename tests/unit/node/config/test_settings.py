@@ -184,8 +184,8 @@ REJECTED = [
     ),
     (["--max-txn-ops=1.5"], "--max-txn-ops: '1.5' is not an integer"),
     (
-        ["--bcrypt-cost=32"],
-        "--bcrypt-cost: 32 is out of range: it must be between 4 and 31",
+        ["--election-timeout=50001"],
+        "--election-timeout: 50001 is out of range: it must be between 1 and 50000",
     ),
     (["--strict-reconfig-check=yes"], "--strict-reconfig-check: 'yes' is neither true nor false"),
     (
@@ -384,14 +384,31 @@ def test_file_may_be_named_by_the_environment(tmp_path: Path) -> None:
 
 def test_toml_errors_name_file_and_key(tmp_path: Path) -> None:
     file = tmp_path / "c.toml"
-    file.write_text("nam = 1\nproxy = true\nname = 1.5\nmax-txn-ops = 0\n[log-level]\n")
+    file.write_text("nam = 1\nproxy = true\nname = 1.5\nmax-learners = -1\n[log-level]\n")
     assert errors(f"--config-file={file}") == [
         f"{file}: nam: unknown flag --nam",
         f"{file}: name: expected a string, an integer, a boolean or a list of strings",
         f"{file}: log-level: expected a string, an integer, a boolean or a list of strings",
-        f"{file}: max-txn-ops: 0 is out of range: it must be at least 1",
+        f"{file}: max-learners: -1 is out of range: it must be at least 0",
         f"{file}: proxy: 'true' is not supported: esker has no proxy mode",
     ]
+
+
+def test_values_that_etcd_accepts_get_at_worst_a_warning() -> None:
+    config = load(["--bcrypt-cost=32", "--self-signed-cert-validity=999", "--max-txn-ops=0"], {})
+    assert (config.bcrypt_cost, config.self_signed_cert_validity, config.max_txn_ops) == (
+        10,
+        100,
+        128,
+    )
+    assert len(config.notes) == 2
+
+
+def test_etcds_default_directory_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("default.etcd", "default.esker"):
+        (tmp_path / name).mkdir()
+        assert load([], {}).data_dir == name
 
 
 def test_broken_toml(tmp_path: Path) -> None:
@@ -417,7 +434,7 @@ def test_environment_error_names_the_variable() -> None:
 def test_all_errors_are_reported_together() -> None:
     found = errors(
         "--feature-gates=x",
-        "--max-txn-ops=0",
+        "--max-txn-ops=-1",
         "--heartbeat-interval=300",
         "--initial-cluster=n2=http://h:1",
         "--frobnicate",

@@ -22,6 +22,7 @@ from esker.node.membership.decision import Action, Decision, Reason, decide, for
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
 from esker.node.membership.peers import Description, read_description
 from esker.node.membership.survey import announcement
+from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.types import Position
 from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
 
@@ -463,7 +464,64 @@ def test_a_malformed_description_is_rejected(data: bytes) -> None:
         read_description(data)
 
 
+# etcd's files
+
+LOGS = [EtcdProgress(2, 50, 50, 9, 7), EtcdProgress(3, 40, 30, 5, 3), EtcdProgress(3, 40, 40, 8, 3)]
+"""From the least recent to the most."""
+
+
+def etcd_files(member: Member, log: EtcdProgress) -> Directory:
+    state = Description(0, REAL.members, 0, REAL.cluster, member=member.ID, etcd=log)
+    return Directory(Condition.ETCD, state)
+
+
+def waiting_with(directory: Directory) -> Description:
+    waiting = Decision(Action.WAIT, Reason.LISTENING)
+    return announcement(flags_of("n1", "all members"), directory, waiting, Heard())
+
+
+def test_exactly_one_member_converts_the_most_recent_log() -> None:
+    for logs in product(LOGS, repeat=3):
+        directories = list(map(etcd_files, REAL.members, logs))
+        heard = heard_from(*map(waiting_with, directories))
+        converting = [
+            (directory.state.etcd, decision.floor.term)
+            for member, directory in zip(REAL.members, directories, strict=True)
+            if (decision := decide(flags_of(member.name, "all members"), directory, heard))
+            if decision.action is Action.ADOPT
+        ]
+        assert converting == [(max(logs, key=LOGS.index), max(log.term for log in logs))]
+
+
+@pytest.mark.parametrize(
+    "third", [[], [EMPTY], [directory_of("n3", "damaged")], [etcd_files(N2, LOGS[0])]]
+)
+def test_a_quorum_with_etcds_files_is_not_enough(third: list[Directory]) -> None:
+    own = etcd_files(N1, LOGS[2])
+    heard = heard_from(*map(waiting_with, [own, etcd_files(N2, LOGS[0]), *third]))
+    decision = decide(flags_of("n1", "only itself"), own, heard)
+    assert (decision.reason, list(decision.peers)) == (Reason.ETCD_PEERS, ["n3"])
+
+
+@pytest.mark.parametrize(
+    ("adopted", "seat", "action"),
+    [
+        pytest.param((3, 40), replace(N3, name=""), Action.ADOPT, id="it has everything"),
+        pytest.param((3, 39), replace(N3, name=""), Action.WAIT, id="etcd ran again"),
+        pytest.param(None, replace(N3, name=""), Action.WAIT, id="founded with the same flags"),
+        pytest.param((3, 40), N3, Action.WAIT, id="restored or put back"),
+        pytest.param((3, 40), Member(4, "", N3.peerURLs), Action.WAIT, id="replaced"),
+    ],
+)
+def test_etcds_files_give_way_only_to_their_continuation(
+    adopted: tuple[int, int] | None, seat: Member, action: Action
+) -> None:
+    heard = heard_from(replace(with_seat(seat, 41), adopted=adopted))
+    assert decide(flags_of("n3", "all members"), etcd_files(N3, LOGS[2]), heard).action is action
+
+
 GO_AHEAD = {Reason.INTACT, Reason.NEW, Reason.REPLACED, Reason.SEAT_UNUSED}
+GO_AHEAD |= {Reason.ETCD_ADOPTED, Reason.ETCD_NEWEST}
 
 
 @pytest.mark.parametrize("reason", Reason)

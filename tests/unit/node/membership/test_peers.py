@@ -36,7 +36,7 @@ class Stage:
         self.removed: list[str] = []
         found = [(number, [f"http://n{number}:1"]) for number in (1, 2, 3)]
         if not joins:
-            self.members.bootstrap([member(number) for number, _ in found], "token")
+            self.members.bootstrap([member(number) for number, _ in found])
             self.members.publish(MemberAttributesRequest(1, "n1", [], origin))
             self.applied = 10
         self.peers = Peers(
@@ -121,7 +121,7 @@ def test_joining_member_starts_with_the_discovered_peers() -> None:
     assert stage.known == {2, 3}
     stage.peers.learn(4, describe(20, member(1), member(2, "http://new:1"), member(4)))
     assert stage.peers.peers == {2: ["http://new:1"], 4: ["http://n4:1"]}
-    stage.members.bootstrap([member(1), member(4)], "token")
+    stage.members.bootstrap([member(1), member(4)])
     stage.applied = 20
     stage.members.restore()
     assert stage.known == {4}

@@ -57,7 +57,7 @@ def founders(names: Iterable[str]) -> list[Member]:
 def real_state(name: str, *, grown: bool = False) -> Description:
     """The files of a member of the real cluster. With `grown`, n1 has founded it alone."""
     ids = {each: founders([each])[0].ID for each in NAMES}
-    cluster = new_cluster_id(founders(["n1"] if grown else NAMES), TOKEN)
+    cluster = new_cluster_id(founders(["n1"] if grown else NAMES))
     if grown:
         ids |= {"n2": 22, "n3": 33}
     members = [Member(ids[each], each, [url(each)]) for each in NAMES]

@@ -93,13 +93,25 @@ async def test_a_range_stream_is_cut_by_bytes(member: LoneMember, client: GrpcCl
     assert (parts[-1].header.revision, parts[-1].more, parts[-1].count) == (31, True, 30)
 
 
+async def test_a_range_stream_with_a_sort_target(member: LoneMember, client: GrpcClient) -> None:
+    keys = [b"%04d" % number for number in reversed(range(30))]
+    await member.change(*(m.PutRequest(key, bytes(100_000)) for key in keys))
+    parts = await range_stream(client, sort_target=2)
+    assert [kv.key for part in parts for kv in part.kvs] == keys
+    assert len(parts) > 1 and (parts[-1].header.revision, parts[-1].count) == (31, 30)
+
+
 @pytest.mark.parametrize(
     ("fields", "code", "text"),
     [
         ({"key": b"", "sort_order": 2}, "INVALID_ARGUMENT", "key is not provided"),
         ({"sort_order": 7}, "INVALID_ARGUMENT", "invalid sort option"),
         ({"sort_order": 2}, "UNIMPLEMENTED", "RangeStream does not support custom sort orders"),
-        ({"sort_target": 3}, "UNIMPLEMENTED", "RangeStream does not support custom sort orders"),
+        (
+            {"sort_target": 3, "sort_order": 1},
+            "UNIMPLEMENTED",
+            "does not support custom sort orders",
+        ),
         ({"max_mod_revision": 1}, "UNIMPLEMENTED", "RangeStream does not support revision filters"),
         ({"revision": 9}, "OUT_OF_RANGE", "required revision is a future revision"),
     ],

@@ -85,14 +85,6 @@ async def test_the_token_matters_only_for_a_new_cluster(tmp_path: Path) -> None:
         close(opened)
 
 
-async def test_etcd_data_directory_is_recognized(tmp_path: Path) -> None:
-    (tmp_path / "member/snap").mkdir(parents=True)
-    (tmp_path / "member/snap/db").write_bytes(b"etcd's")
-    with pytest.raises(BootstrapError, match=r"contains etcd data.*make-mirror"):
-        await open_data(load([f"--data-dir={tmp_path}"], {}), opener(OsDisk()), joining=None)
-    assert files_below(tmp_path) == [tmp_path / "member/snap/db"]
-
-
 async def test_only_the_owner_can_read_the_files(tmp_path: Path) -> None:
     close(await open_data(load([f"--data-dir={tmp_path}"], {}), opener(OsDisk()), joining=None))
     files = files_below(tmp_path)

@@ -61,7 +61,7 @@ def test_round_trip(name: str, tmp_path: Path) -> None:
     for bucket in (b"key", b"lease", b"alarm", b"authUsers", b"authRoles"):
         assert rows(back, bucket) == rows(source, bucket)
     revisions = [row for row in rows(source, b"meta") if row[0].endswith(b"CompactRev")]
-    assert rows(back, b"meta") == revisions
+    assert rows(back, b"meta") == [*revisions, (b"storageVersion", b"3.6.0")]
     assert addresses(back) == addresses(source) != {}
     assert sum(done for done, _ in progress) > 0
     assert check_etcd_file(str(back)) is None

@@ -1,0 +1,367 @@
+"""esker starts on the data directories of real etcd members, with unchanged flags."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import shutil
+from collections.abc import Callable, Iterable
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from esker.launcher import COMMAND
+from esker.node.runtime.failpoint import ADOPTION_FAILPOINTS, EXIT_CODE
+from tests.cluster.backups import ModelWriter, restore_into, served
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import all_of, ok, run
+from tests.cluster.etcd_programs import ANY_ETCD, ON_REFERENCE, Programs, needs_etcd, started
+from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.operating import follow, save, says, use_settings
+from tests.cluster.test_members import newcomer
+
+pytestmark = [pytest.mark.timeout(240), needs_etcd]
+on_each_etcd = pytest.mark.parametrize("etcd", [pytest.param(ANY_ETCD, id="etcd"), ON_REFERENCE])
+also_in_the_gate = pytest.mark.parametrize(
+    "etcd", [pytest.param(ANY_ETCD, id="etcd", marks=pytest.mark.gate), ON_REFERENCE]
+)
+
+ROOT = "--user=root:secret"
+
+
+def switch(members: Iterable[Member]) -> None:
+    for member in members:
+        if member.running:
+            member.stop()
+        member.command = COMMAND
+        member.start()
+
+
+def kill(members: Iterable[Member]) -> None:
+    for member in members:
+        member.kill()
+
+
+def go_back(cluster: Cluster, etcd: Programs, *login: str) -> None:
+    """Follow the logs up to the point of starting etcd."""
+    file = str(cluster[0].directory / "back.db")
+    advice = [says(member, "To go back to etcd").replace("back.db", file) for member in cluster]
+    follow(advice[0].replace("`eskerctl", " ".join(["`eskerctl", *login])), "eskerctl", cluster[0])
+    kill(cluster)
+    for member, line in zip(cluster, advice, strict=True):
+        follow(line.replace(f"`{Path(etcd.etcdutl).name} ", f"`{etcd.etcdutl} "), etcd.etcdutl)
+        member.command = (etcd.etcd,)
+
+
+def hash_of(member: Member, *flags: str) -> int:
+    """The gateway of etcd 3.4 lacks this call."""
+    (found,) = json.loads(ok("endpoint", "hashkv", "-w=json", *flags, at=member.client_url))
+    return int(found["HashKV"]["hash"])
+
+
+def digests(directory: Path) -> dict[Path, bytes]:
+    files = filter(Path.is_file, directory.rglob("*"))
+    return {f.relative_to(directory): hashlib.sha256(f.read_bytes()).digest() for f in files}
+
+
+def identity(cluster: Cluster) -> object:
+    members = sorted(cluster[0].client.members(), key=lambda each: each["ID"])
+    return cluster[0].client.status()["header"]["cluster_id"], [m.id for m in cluster], members
+
+
+def killed_etcd(new_cluster: NewCluster, etcd: Programs = ANY_ETCD, size: int = 1) -> Cluster:
+    cluster = started(new_cluster(size), etcd)
+    cluster[0].client.put(b"color", b"red")
+    kill(cluster)
+    return cluster
+
+
+def has_color(cluster: Cluster, color: str = "red") -> bool:
+    cluster.wait_healthy()
+    return all(served(each.client)[b"color"].value == color.encode() for each in cluster)
+
+
+@also_in_the_gate
+def test_a_cluster_under_load_is_switched_one_by_one_and_back(
+    new_cluster: NewCluster, etcd: Programs
+) -> None:
+    """The first member lags behind, and the other two are killed."""
+    cluster = started(new_cluster(snapshot_count=50), etcd)
+    first, *others = cluster
+    first.client.call("lease/grant", {"ID": 7, "TTL": 1000})
+    before, term = identity(cluster), int(first.client.status()["raftTerm"])
+
+    def wait_for_writes() -> None:
+        target = writer.revision + 60
+        wait_until("more writes", lambda: writer.revision > target, 60)
+
+    with ModelWriter(cluster, 1, [7]) as writer:
+        wait_for_writes()
+        first.client.compact(20)
+        first.stop()
+        files = digests(first.data_dir / "member")
+        switch([first])
+        assert "n2 still runs etcd" in says(first, "switch from etcd")
+        assert digests(first.data_dir / "member") == files
+        wait_for_writes()
+        hashed = f"--rev={others[0].client.revision()}"
+        etcd_hash = hash_of(others[0], hashed)
+        kill(others)
+        switch(others)
+        wait_for_writes()
+    cluster.wait_healthy()
+    cluster.wait_same_history()
+    assert identity(cluster) == before and int(first.client.status()["raftTerm"]) > term
+    assert hash_of(first, hashed) == etcd_hash
+    assert digests(first.data_dir / "member.etcd") == files
+    for revision in range(20, writer.revision, 25):
+        assert served(first.client, revision=revision) == writer.states[revision]
+
+    go_back(cluster, etcd)
+    client = cluster.start()[0].client
+    assert served(client, revision=writer.revision) == writer.states[writer.revision]
+    assert client.call("lease/timetolive", {"ID": 7})["grantedTTL"] == "1000"
+    assert identity(cluster) == before
+
+
+@on_each_etcd
+def test_every_kind_of_request_is_replayed_from_the_wal(
+    new_cluster: NewCluster, etcd: Programs
+) -> None:
+    """The database is set back to before all of them, as if etcd had committed nothing."""
+    cluster = killed_etcd(new_cluster, etcd)
+    member, at = cluster[0], all_of(cluster)
+    database = member.data_dir / "member/snap/db"
+    early, client = database.read_bytes(), cluster.start()[0].client
+    for lease in (7, 8):
+        client.call("lease/grant", {"ID": lease, "TTL": 1000})
+    script = """
+        put a 1 --lease=7; put b 2 --lease=8; put a --ignore-value --ignore-lease; del color
+        lease revoke 8; compaction 3; user add root:secret; user grant-role root root; auth enable
+        user add ann:old; user add bob --no-password; user add eve:x; user delete eve
+        role add app; role add spare; role add gone; role delete gone; auth disable; auth enable
+        role grant-permission app readwrite app/ --prefix; role grant-permission app read a
+        role revoke-permission app a; user grant-role ann app; user grant-role ann spare
+        user revoke-role ann spare"""
+    for command in script.strip().replace("\n", ";").split(";"):
+        ok(*command.split(), ROOT, at=at)
+    ok("user", "passwd", "ann", "--interactive=false", ROOT, at=at, stdin="new\n")
+    ok("txn", "--user=ann:new", at=at, stdin="\nput app/1 x\n\n\n")
+    assert "denied" in run("put", "forbidden", "x", "--user=ann:new", at=at).err
+    assert "user name is empty" in run("put", "anonymous", "x", at=at).err
+    member.token = client.call("auth/authenticate", {"name": "root", "password": "secret"})["token"]
+    member.connect().call("maintenance/alarm", {"action": 1, "memberID": 5, "alarm": 1})
+    assert "space exceeded" in run("put", "late", "x", ROOT, at=at).err
+    expected_hash, member.token = hash_of(member, ROOT), ""
+
+    def state() -> list[str]:
+        reads = "get a --from-key; lease list; user list; role list; user get ann; role get app"
+        return [ok(*each.split(), ROOT, at=at) for each in (*reads.split(";"), "alarm list")]
+
+    expected = state()
+    member.kill()
+    database.write_bytes(early)
+    switch(cluster)
+    says(member, "build=")
+    assert state() == expected and hash_of(member, ROOT) == expected_hash
+    assert ok("get", "app/1", "--user=ann:new", at=at) == "app/1\nx\n"
+    assert "authentication failed" in run("get", "app/1", "--user=ann:old", at=at).err
+    assert "user name is empty" in run("get", "a", at=at).err
+
+
+@on_each_etcd
+def test_the_runbook_restores_with_etcds_tool(new_cluster: NewCluster, etcd: Programs) -> None:
+    """The snapshot is another cluster's. Then the running cluster is restored member by member."""
+    snapshot, cluster = save(killed_etcd(new_cluster, etcd).start()[0]), new_cluster()
+    restore_into(cluster, snapshot, etcd.etcdutl)
+    assert has_color(cluster.start()) and len(cluster[0].client.members()) == 3
+    snapshot = save(cluster[0])
+    cluster[0].client.put(b"color", b"green")
+    for member in cluster:
+        member.stop()
+        restore_into([member], snapshot, etcd.etcdutl)
+        member.start()
+        if member is cluster[0]:
+            says(member, "is running under esker")
+    assert has_color(cluster)
+
+
+@on_each_etcd
+def test_members_that_were_added_and_removed(new_cluster: NewCluster, etcd: Programs) -> None:
+    """As with kubeadm, the first member's flags list only itself."""
+    cluster = started(new_cluster(1, strict_reconfig_check="false"), etcd)
+    at = all_of(cluster)
+    ok("put", "color", "red", at=at)
+    for name in ("voter", "gone", "learner"):
+        member = newcomer(cluster, name, cluster[0].directory.parent)
+        add = ("member", "add", name, "--learner", f"--peer-urls={member.peer_url}")
+        use_settings(member, ok(*add, at=at))
+        member.command = (etcd.etcd,)
+        cluster.members.append(member)
+        member.start()
+        wait_until("it has started", lambda name=name: name in ok("member", "list", at=at))
+        if name == "voter":
+            wait_until("it votes", lambda: not run("member", "promote", "voter", at=at).code)
+        elif name == "gone":
+            cluster.members.pop().end()
+            ok("member", "remove", name, at=at)
+    assert run("member", "add", "extra", "--learner", "--peer-urls=http://127.0.0.1:1", at=at).code
+    assert run(*add, at=at).code
+    ok("put", "after", "rejections", at=at)
+    before = identity(cluster)
+    switch(reversed(cluster.members))
+    wait_until("the same members", lambda: identity(cluster) == before)
+    assert all(b"after" in served(each.client, serializable=True) for each in cluster)
+
+
+def test_switching_back_early_loses_nothing(new_cluster: NewCluster) -> None:
+    """Two members go back while the third is converting, so it must not use the result."""
+    cluster = started(new_cluster(), ANY_ETCD)
+    leader, followers = cluster.wait_leader(), cluster.followers()
+    kill(followers)
+    run("put", "never", "committed", "--command-timeout=200ms", at=leader.client_url)
+    kill([leader])
+    switch(followers)
+    leader.command = COMMAND
+    leader.start(failpoints="adopt.after_convert=sleep(3000)")
+    says(leader, "converting etcd's database")
+    with leader.paused():
+        kill(followers)
+    for member in followers:
+        member.command = (ANY_ETCD.etcd,)
+        member.start()
+    says(leader, "still runs etcd")
+    wait_until("a write", lambda: bool(followers[0].client.put(b"color", b"red")))
+    kill(followers)
+    switch(followers)
+    assert has_color(cluster)
+
+
+def test_the_only_survivor_can_be_forced(new_cluster: NewCluster) -> None:
+    cluster = killed_etcd(new_cluster, size=3)
+    survivor, late, _ = cluster
+    switch([survivor])
+    says(survivor, "--force-new-cluster")
+    survivor.flags["force-new-cluster"] = "true"
+    switch([survivor])
+    survivor.wait_healthy()
+    switch([late])
+    advice = says(late, "is running under esker")
+    late.stop()
+    use_settings(late, follow(advice, "eskerctl"))
+    follow(advice, "mv")
+    late.start()
+    wait_until("it has a copy", lambda: b"color" in served(late.client, serializable=True))
+
+
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+@pytest.mark.parametrize("failpoint", ADOPTION_FAILPOINTS)
+def test_a_restart_finishes_a_killed_adoption(
+    new_cluster: NewCluster, failpoint: str, has_wal_dir: bool
+) -> None:
+    """One of the two members converts, and the other joins. Each hit is tried in turn."""
+    for hit in count(1):
+        cluster = new_cluster(2)
+        for member in cluster if has_wal_dir else ():
+            member.flags["wal-dir"] = str(member.directory / "wal")
+        started(cluster, ANY_ETCD)[0].client.put(b"color", b"red")
+        kill(cluster)
+        files = [digests(member.data_dir / "member") for member in cluster]
+        crashes = adopt_with_crashes(cluster, f"{failpoint}=exit@{hit}")
+        assert has_color(cluster)
+        assert [digests(member.data_dir / "member.etcd") for member in cluster] == files
+        cluster.end()
+        if not crashes:
+            assert hit > 1, "the failpoint was never reached"
+            return
+
+
+def adopt_with_crashes(cluster: Cluster, failpoints: str) -> int:
+    crashed = []
+    for member in cluster:
+        member.command = COMMAND
+        member.start(failpoints=failpoints)
+
+    def supervise() -> bool:
+        for member in cluster:
+            if not member.running:
+                assert member.wait_exit() == EXIT_CODE
+                crashed.append(member)
+                member.start()
+        return all("build=" in member.log() for member in cluster)
+
+    wait_until("all serve", supervise, 60)
+    return len(crashed)
+
+
+@on_each_etcd
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+def test_both_ways_back(
+    new_cluster: NewCluster, etcd: Programs, has_wal_dir: bool, tmp_path: Path
+) -> None:
+    """Just starting etcd again is neither of them, and must destroy nothing."""
+    cluster = new_cluster(1, **({"wal_dir": tmp_path / "wal"} if has_wal_dir else {}))
+    member = started(cluster, etcd)[0]
+    member.client.put(b"color", b"red")
+    switch(cluster)
+    assert has_color(cluster)
+    member.client.put(b"color", b"green")
+    member.stop()
+    member.command = (etcd.etcd,)
+    member.start()
+    assert member.wait_exit() != 0
+    switch(cluster)
+    assert has_color(cluster, "green")
+    go_back(cluster, etcd)
+    assert has_color(cluster.start(), "green")
+
+    switch(cluster)
+    assert has_color(cluster, "green")
+    member.client.put(b"color", b"blue")
+    member.stop()
+    follow(says(member, "To go back to etcd"), "mv")
+    assert has_color(started(cluster, etcd), "green")
+
+
+def overwrite(path: Path, old: bytes, new: bytes) -> None:
+    path.write_bytes(path.read_bytes().replace(old, new))
+
+
+FAULTS: dict[str, Callable[[Path], object]] = {
+    "is damaged at byte": lambda d: overwrite(next(d.glob("wal/*.wal")), b"color", b"colon"),
+    "there is no WAL": lambda d: shutil.rmtree(d / "wal"),
+    "db is missing": lambda d: (d / "snap/db").unlink(),
+    "db is damaged": lambda d: os.truncate(d / "snap/db", 9000),
+    "'key' is damaged": lambda d: overwrite(d / "snap/db", b"\x05color", b"\x7fcolor"),
+}
+
+
+@pytest.mark.parametrize("message", FAULTS)
+def test_damaged_files_are_left_alone(new_cluster: NewCluster, message: str) -> None:
+    (member,) = killed_etcd(new_cluster).start()
+    member.stop()
+    FAULTS[message](member.data_dir / "member")
+    files = digests(member.data_dir)
+    switch([member])
+    assert member.wait_exit() == 1 and "etcd's files are untouched" in says(member, message)
+    assert digests(member.data_dir) == files
+
+
+def test_too_little_disk(new_cluster: NewCluster) -> None:
+    cluster = killed_etcd(new_cluster)
+    database = cluster[0].data_dir / "member/snap/db"
+    size = database.stat().st_size
+    os.truncate(database, shutil.disk_usage(database).free)  # The file is sparse.
+    switch(cluster)
+    assert cluster[0].wait_exit() == 1 and "untouched" in says(cluster[0], "of free space")
+    os.truncate(database, size)
+    assert has_color(cluster.start())
+
+
+def test_a_directory_in_which_etcd_runs(new_cluster: NewCluster) -> None:
+    (running,), (second,) = started(new_cluster(1), ANY_ETCD), new_cluster(1)
+    second.data_dir = running.data_dir
+    second.start()
+    assert second.wait_exit() == 1 and "etcd is running in" in second.log()
