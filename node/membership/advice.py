@@ -40,6 +40,7 @@ _KEEP = (
     " and move its data directories away, so that it cannot come back. Then run `{forget}`, and"
     " start this member and its peers"
 )
+_RUNS_ETCD = "another member still runs etcd"
 _PRINTED = "the printed settings in place of its --initial-cluster flags"
 _NEW_ID = Advice(
     "The {cluster} has a seat for this member, but {missing}. So this member has asked the leader"
@@ -70,6 +71,17 @@ _ADVICE = {
         " member is gone for good, start etcd on the rest, and remove it with etcdctl. If they have"
         " no quorum, restart the one with the most recent data once with --force-new-cluster",
         "the other members to switch from etcd",
+    ),
+    Reason.ETCD_CLAIMED: Advice(
+        "This member has no data, and an etcd cluster has a member at its address. {check} If the"
+        " data is lost, replace this member under etcd before you switch. To start a new, EMPTY"
+        " cluster, stop that one, and restart this member",
+        "its files from etcd",
+    ),
+    Reason.ETCD_NO_FORCE: Advice(
+        "--force-new-cluster is set, but {obstacle}. etcd's files are untouched. Restart this"
+        " member without the flag, which is only for the most recent survivor. If you do mean this"
+        " one, stop the others first"
     ),
     Reason.ETCD_BEHIND: Advice(
         "All members run esker, and {seat} has the most recent data. This member gets a copy once"
@@ -219,6 +231,7 @@ def advise(
         check=_what_to_check(config, directory),
         cluster=_describe_cluster(cluster),
         seat=_describe_member(seat) if seat else "",
+        obstacle=f"{_describe_member(seat)} has more recent data" if seat else _RUNS_ETCD,
         peer_urls=", ".join(sorted(url for each in peers.values() for url in each)) or "any URL",
         missing="; ".join(
             _why_missing(*peer, heard, decision.reason, failures) for peer in peers.items()

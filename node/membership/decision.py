@@ -26,6 +26,7 @@ from esker.node.membership.facts import (
 )
 from esker.node.membership.kinship import are_related, has_recovered, supersedes, takes_precedence
 from esker.node.membership.peers import Description
+from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.types import Position
 
 LISTEN_SECONDS = 1.2
@@ -60,8 +61,10 @@ class Reason(Enum):
     EMPTIED = "emptied"
     ETCD_ADOPTED = "etcd-adopted"
     ETCD_BEHIND = "etcd-behind"
+    ETCD_CLAIMED = "etcd-claimed"
     ETCD_CONFLICT = "etcd-conflict"
     ETCD_NEWEST = "etcd-newest"
+    ETCD_NO_FORCE = "etcd-no-force"
     ETCD_NO_VOTE = "etcd-no-vote"
     ETCD_PEERS = "etcd-peers"
     FOREIGN = "foreign"
@@ -267,6 +270,8 @@ def _is_new(member: Member, cluster: Cluster, heard: Heard) -> bool:
 def _without_seat(flags: Flags, heard: Heard) -> Decision:
     is_patient = heard.seconds < JOIN_SECONDS or heard.former is not None
     give_up = Action.WAIT if is_patient else Action.EXIT
+    if heard.is_claimed_by_etcd:
+        return Decision(Action.WAIT, Reason.ETCD_CLAIMED)
     clusters = clusters_in(heard.reports)
     for cluster in clusters:
         if _has_listed_peer(flags, cluster):
@@ -363,14 +368,31 @@ def _with_etcd_files(flags: Flags, files: Description, heard: Heard) -> Decision
         for number, state in states.items()
         if _is_member(state, files.cluster, number) and state.etcd
     }
-    if not flags.force_new_cluster:
-        expected = [m for m in files.members if m.name or not m.isLearner]
-        if missing := [m for m in expected if m.ID not in progress]:
-            return Decision(Action.WAIT, Reason.ETCD_PEERS, peers=_by_name(missing))
-        voters = [m for m in files.members if not m.isLearner]
-        newest = max(voters, key=lambda member: (progress[member.ID], member.ID))
-        if newest != own:
-            return Decision(Action.WAIT, Reason.ETCD_BEHIND, seat=newest)
+    return _among_etcd_members(flags, files.members, own, progress, heard)
+
+
+def _among_etcd_members(
+    flags: Flags,
+    members: Sequence[Member],
+    own: Member,
+    progress: Mapping[int, EtcdProgress],
+    heard: Heard,
+) -> Decision:
+    """`progress` has the members that are waiting with etcd's files, by ID."""
+    missing = [m for m in members if m.ID not in progress and (m.name or not m.isLearner)]
+    candidates = [m for m in members if m == own or (m.ID in progress and not m.isLearner)]
+    newest = max(candidates, key=lambda member: (progress[member.ID], member.ID))
+    if flags.force_new_cluster:
+        if missing and heard.is_dialed_by_etcd:
+            return Decision(Action.EXIT, Reason.ETCD_NO_FORCE)
+        if progress[newest.ID].last > progress[own.ID].last:
+            return Decision(Action.EXIT, Reason.ETCD_NO_FORCE, seat=newest)
+        if missing and heard.seconds < LISTEN_SECONDS:
+            return _LISTEN
+    elif missing:
+        return Decision(Action.WAIT, Reason.ETCD_PEERS, peers=_by_name(missing))
+    elif newest != own:
+        return Decision(Action.WAIT, Reason.ETCD_BEHIND, seat=newest)
     # Clients such as Patroni reject a member whose term is lower than one that they have seen.
     floor = Position(max(each.term for each in progress.values()))
     return Decision(Action.ADOPT, Reason.ETCD_NEWEST, floor=floor)

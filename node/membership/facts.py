@@ -180,6 +180,9 @@ class Heard(NamedTuple):
     - `former`: the last description of its own cluster that it has heard, however long ago.
     - `process`: the random number that identifies this process.
     - `new_id`: the member ID that it offers for a repair.
+    - `is_dialed_by_etcd`: a running etcd has a peer at this process's address.
+    - `is_claimed_by_etcd`: it has heard from etcd, or from a member with etcd's files, however long
+      ago. Such a peer falls silent while it is being switched.
     """
 
     reports: Sequence[Report] = ()
@@ -187,6 +190,8 @@ class Heard(NamedTuple):
     former: Description | None = None
     process: int = 0
     new_id: int = 0
+    is_dialed_by_etcd: bool = False
+    is_claimed_by_etcd: bool = False
 
     def at(self, urls: Urls) -> Description | None:
         """What the process at one of these URLs has said, or None if it is silent."""

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from math import inf
 
 import msgspec
 
 from esker.node.membership.decision import Action, Decision, Reason, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report, Urls
 from esker.node.membership.peers import Description, describe, read_description
-from esker.raft.net.discovery import Discovery
+from esker.raft.net.discovery import ETCD_GREETING, Discovery
 
 TOLD_SECONDS = 1.5
 """How long a description counts that a peer has sent on its own. Peers repeat it every 0.5 s."""
+_TELL_SECONDS = 0.5
 _TOLD_MAX = 64
 _RESOLVE_SECONDS = 2.0
 
@@ -63,6 +65,7 @@ class Survey:
     - `_told`: the descriptions that peers have sent, with their time, by (cluster, member).
     - `_processes`: the process that last responded at each URL.
     - `_answer`: what this process says about itself.
+    - `_etcd_peers`: the peer URLs in etcd's files, if that is what the directory holds.
     """
 
     def __init__(
@@ -83,18 +86,41 @@ class Survey:
         self._heard = Heard(former=former, process=process, new_id=new_id)
         self._told: dict[tuple[int, int], tuple[Description, float]] = {}
         self._processes: dict[str, int] = {}
+        self._etcd_peers: Urls = frozenset()
+        self._etcd_dialed_at = -inf
         self.withdraw()
 
-    def listening(self, urls: Iterable[str]) -> AbstractAsyncContextManager[None]:
+    @asynccontextmanager
+    async def listening(self, urls: Iterable[str]) -> AsyncIterator[None]:
         """Respond to peers at `urls`. Raises OSError if a port is in use."""
         self._began = self._now()
-        return self._discovery.answering(urls, lambda: describe(self._answer), self._hear)
+        async with self._discovery.answering(urls, lambda: describe(self._answer), self._hear):
+            telling = asyncio.create_task(self._tell_etcd_peers())
+            try:
+                yield
+            finally:
+                telling.cancel()
+
+    async def _tell_etcd_peers(self) -> None:
+        """Make contact as often as a running member does, however slow a round of `ask` is. A peer
+        whose volume is late and whose flags list only itself would otherwise found a cluster.
+        """
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                if self._etcd_peers:
+                    tasks.create_task(
+                        ask(self._discovery, self._etcd_peers, describe(self._answer))
+                    )
+                await asyncio.sleep(_TELL_SECONDS)
 
     def reset_clock(self) -> None:
         """Be as patient as after a start, because the directory has changed."""
         self._began = self._now()
 
     def _hear(self, data: bytes) -> None:
+        if data == ETCD_GREETING:
+            self._etcd_dialed_at = self._now()
+            return
         state = read_description(data)
         self._told[state.cluster, state.member] = state, self._now()
         if len(self._told) > _TOLD_MAX:
@@ -109,7 +135,14 @@ class Survey:
         now = self._now()
         reports += [Report(state) for state, at in self._told.values() if now < at + TOLD_SECONDS]
         await self._add_aliases(reports)
-        self._heard = self._heard._replace(reports=reports, seconds=now - self._began)
+        is_dialed = now < self._etcd_dialed_at + TOLD_SECONDS
+        is_claimed = is_dialed or any(report.state.etcd for report in reports)
+        self._heard = self._heard._replace(
+            reports=reports,
+            seconds=now - self._began,
+            is_dialed_by_etcd=is_dialed,
+            is_claimed_by_etcd=is_claimed or self._heard.is_claimed_by_etcd,
+        )
         return self._heard
 
     def _forget_replaced(self, responses: Sequence[Report]) -> None:
@@ -141,6 +174,8 @@ class Survey:
     def announce(self, directory: Directory, decision: Decision) -> None:
         """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
         self._answer = announcement(self.flags, directory, decision, self._heard)
+        files = directory.state
+        self._etcd_peers = files.urls - self.flags.urls if files.etcd else frozenset()
         if decision.is_waiting_for_home and decision.cluster:
             self._heard = self._heard._replace(former=decision.cluster.state)
 

@@ -8,7 +8,7 @@ etcd's is moved:
     finish    adopting/member -> member
               adopting/etcd   -> member.etcd
 
---wal-dir may be another file system, so it has an `adopting` of its own, which becomes `wal.etcd`.
+--wal-dir may be another file system, so it has its own `adopting-wal`, which becomes `wal.etcd`.
 """
 
 from __future__ import annotations
@@ -71,8 +71,12 @@ class Adoption:
         self._database = os.path.join(paths.snap, DATABASE)
         self._etcd_wal = config.wal_dir or paths.wal
         self._stage = os.path.join(config.data_dir, ADOPTING)
-        self._wal_stage = config.wal_dir and os.path.join(config.wal_dir, f"{ADOPTING}-wal")
-        self._staged = Directories.under(self._stage, self._wal_stage)
+        if paths.has_separate_wal:
+            self._wal_stage = os.path.join(config.wal_dir, f"{ADOPTING}-wal")
+            self._staged = Directories.under(self._stage, self._wal_stage)
+        else:
+            self._wal_stage = ""
+            self._staged = Directories.under(self._stage, _inner_wal_dir(config, self._stage))
         self._committed = os.path.join(self._stage, "etcd")
         self._locks = ExitStack()
 
@@ -105,6 +109,7 @@ class Adoption:
                 "etcd has raised the CORRUPT alarm for this member, whose data might be copied to"
                 f" all others. {_UNTOUCHED}. Start etcd again, and resolve the alarm first"
             )
+        self._require_movable()
         self._discard_stage()
         self._require_space(self._config.data_dir, WAL_BYTES + 2 * os.path.getsize(found.database))
         self._require_space(self._etcd_wal, WAL_BYTES)
@@ -123,6 +128,17 @@ class Adoption:
             fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise BootstrapError(f"etcd is running in {self._config.data_dir}. Stop it") from error
+
+    def _require_movable(self) -> None:
+        """The new files would be on another disk, and a mount would hide them after a reboot."""
+        paths = self._paths
+        for path in (paths.member, paths.snap, *(() if self._wal_stage else (self._etcd_wal,))):
+            if os.path.islink(path) or os.path.ismount(path):
+                raise BootstrapError(
+                    f"{path} is a link or a mount point, so esker cannot replace it. {_UNTOUCHED}."
+                    f" Mount that disk outside {paths.member}, and give its real path in --wal-dir"
+                    " or --data-dir"
+                )
 
     def _require_space(self, path: str, size: int) -> None:
         if (free := self._disk.free_bytes(path)) < size:
@@ -150,7 +166,9 @@ class Adoption:
     def prepare_conversion(self, found: EtcdDirectory, term: int, advance: Advance) -> None:
         """Build a member that has etcd's data, as of an entry of the new `term`."""
         token = self._config.initial_cluster_token
-        with self._staging(found, found.members), self._explaining_damage():
+        is_forced = self._config.force_new_cluster
+        staying = [each for each in found.members if found.member == each.ID or not is_forced]
+        with self._staging(found, staying), self._explaining_damage():
             with first_generation(self._staged.backend) as path:
                 to_esker(found.database, path, advance, without=(CLUSTER, MEMBERS))
             self._hit("adopt.after_convert")
@@ -258,6 +276,13 @@ class Adoption:
         self._hit("adopt.after_rename")
 
 
+def _inner_wal_dir(config: NodeConfig, data_dir: str) -> str:
+    """Where a --wal-dir that is inside `member` lies in another data directory, or else ""."""
+    if not config.wal_dir or Directories.of(config).has_separate_wal:
+        return ""
+    return os.path.join(data_dir, os.path.relpath(config.wal_dir, config.data_dir))
+
+
 def _unused(path: str) -> str:
     candidates = (f"{path}-{number}" if number > 1 else path for number in count(1))
     return next(each for each in candidates if not os.path.lexists(each))
@@ -283,20 +308,23 @@ def _way_back(config: NodeConfig, found: EtcdDirectory, members: Sequence[Member
         f"--initial-cluster-token={config.initial_cluster_token}",
         "--initial-advertise-peer-urls=" + ",".join(u for name, u in listed if name == config.name),
     ]
+    if wal_dir := _inner_wal_dir(config, restored):
+        restore.append(f"--wal-dir={wal_dir}")
 
     def swap_in(member: str, wal: str) -> str:
-        ours = (paths.member, paths.wal) if config.wal_dir else (paths.member,)
+        ours = (paths.member, paths.wal) if paths.has_separate_wal else (paths.member,)
         steps = [_move(path, _unused(path + ".esker")) for path in ours]
-        if config.wal_dir:
+        if paths.has_separate_wal:
             steps.append(f"mv {quote(wal)}/*.wal {quote(config.wal_dir)}")
         return " && ".join([*steps, _move(member, paths.member)])
 
     new = Directories.under(restored, "")
     return (
-        f"Adopted etcd's data directory. Its files are kept in {_kept(paths.member)}; delete that"
-        " when you no longer need it. To go back to etcd with the writes made since, stop the"
-        " clients, run `eskerctl snapshot save back.db` once, and stop all members. With that file,"
-        " run the command from each member's log, here"
+        f"Adopted etcd's data directory. Its files are kept in {_kept(paths.member)}, and may be"
+        " needed until all members serve. To go back to etcd with the writes made since, stop the"
+        " clients, run `eskerctl snapshot save back.db` once, with your endpoints and login, and"
+        " stop all members. With that file, run the command from each member's log (update its"
+        " list if the members have changed), here"
         f" `{join(restore)} && {swap_in(new.member, new.wal)}`, and start etcd. To go back and LOSE"
         " those writes, run"
         f" `{swap_in(_kept(paths.member), _kept(paths.wal))}` instead, likewise on all members"

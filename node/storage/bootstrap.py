@@ -123,6 +123,11 @@ class Directories(NamedTuple):
         return os.path.dirname(self.backend)
 
     @property
+    def has_separate_wal(self) -> bool:
+        """Whether the WAL stays behind if `member` is moved."""
+        return not os.path.abspath(self.wal).startswith(os.path.abspath(self.member) + os.sep)
+
+    @property
     def damage_marker(self) -> str:
         return os.path.join(self.member, "DAMAGED")
 
@@ -325,7 +330,8 @@ async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) 
                 raise BootstrapError(
                     f"--force-new-cluster: {config.data_dir} belongs to member"
                     f" {identity.member_id:x}, which was removed from its cluster or has no copy of"
-                    " its data yet. Use the flag on another member, or restore a backup"
+                    " its data yet. Use the flag on another member, or restore a backup. If it has"
+                    " just left etcd, member/snap/db/README says how to get those files back"
                 )
             state = force_new_cluster(
                 wal, state, backend, members, own=identity.member_id, urls=config.own_peer_urls

@@ -31,6 +31,8 @@ from esker.raft.net.handshake import (
 from esker.raft.net.sockets import PeerUrl, Sockets, listen
 
 TIMEOUT_SECONDS = 1.0
+ETCD_GREETING = b"GET /raft/"
+"""How etcd begins a connection to a peer. It tries that ten times per second."""
 
 
 class Discovery:
@@ -68,7 +70,8 @@ class Discovery:
         self, urls: Iterable[str], description: Callable[[], bytes], told: Callable[[bytes], None]
     ) -> AsyncIterator[None]:
         """Listen at `urls`, and reply with `description()`. `told` gets the description that the
-        other side sends in return, and may reject it with ValueError.
+        other side sends in return, and may reject it with ValueError. If the other side is etcd,
+        it gets ETCD_GREETING.
 
         Raises OSError if a port is in use.
         """
@@ -104,6 +107,8 @@ class _Answer(asyncio.Protocol):
                     self._told(found[0].description)
                 self._transport.abort()
         except ValueError:  # It is not a peer.
+            if self._received.startswith(ETCD_GREETING):
+                self._told(ETCD_GREETING)
             self._transport.abort()
 
     def _reply(self, hello: Hello) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.launcher import COMMAND
+from esker.launcher import COMMAND, initial_cluster
 from esker.node.runtime.failpoint import ADOPTION_FAILPOINTS, EXIT_CODE
 from tests.cluster.backups import ModelWriter, restore_into, served
 from tests.cluster.conftest import NewCluster
@@ -71,8 +71,8 @@ def identity(cluster: Cluster) -> object:
     return cluster[0].client.status()["header"]["cluster_id"], [m.id for m in cluster], members
 
 
-def killed_etcd(new_cluster: NewCluster, etcd: Programs = ANY_ETCD, size: int = 1) -> Cluster:
-    cluster = started(new_cluster(size), etcd)
+def killed_etcd(new_cluster: NewCluster, etcd: Programs = ANY_ETCD) -> Cluster:
+    cluster = started(new_cluster(1), etcd)
     cluster[0].client.put(b"color", b"red")
     kill(cluster)
     return cluster
@@ -135,7 +135,7 @@ def test_every_kind_of_request_is_replayed_from_the_wal(
     member, at = cluster[0], all_of(cluster)
     database = member.data_dir / "member/snap/db"
     early, client = database.read_bytes(), cluster.start()[0].client
-    for lease in (7, 8):
+    for lease in (7, 8, 9):
         client.call("lease/grant", {"ID": lease, "TTL": 1000})
     script = """
         put a 1 --lease=7; put b 2 --lease=8; put a --ignore-value --ignore-lease; del color
@@ -149,6 +149,7 @@ def test_every_kind_of_request_is_replayed_from_the_wal(
         ok(*command.split(), ROOT, at=at)
     ok("user", "passwd", "ann", "--interactive=false", ROOT, at=at, stdin="new\n")
     ok("txn", "--user=ann:new", at=at, stdin="\nput app/1 x\n\n\n")
+    run("lease", "revoke", "9", at=at)  # It has no keys, so etcd 3.4 lets anyone do this.
     assert "denied" in run("put", "forbidden", "x", "--user=ann:new", at=at).err
     assert "user name is empty" in run("put", "anonymous", "x", at=at).err
     member.token = client.call("auth/authenticate", {"name": "root", "password": "secret"})["token"]
@@ -158,7 +159,8 @@ def test_every_kind_of_request_is_replayed_from_the_wal(
 
     def state() -> list[str]:
         reads = "get a --from-key; lease list; user list; role list; user get ann; role get app"
-        return [ok(*each.split(), ROOT, at=at) for each in (*reads.split(";"), "alarm list")]
+        outputs = [ok(*each.split(), ROOT, at=at) for each in (*reads.split(";"), "alarm list")]
+        return [line for output in outputs for line in sorted(output.splitlines())]
 
     expected = state()
     member.kill()
@@ -239,14 +241,41 @@ def test_switching_back_early_loses_nothing(new_cluster: NewCluster) -> None:
     assert has_color(cluster)
 
 
-def test_the_only_survivor_can_be_forced(new_cluster: NewCluster) -> None:
-    cluster = killed_etcd(new_cluster, size=3)
-    survivor, late, _ = cluster
+@on_each_etcd
+def test_a_late_volume_founds_no_second_cluster(new_cluster: NewCluster, etcd: Programs) -> None:
+    """As with kubeadm, the flags list no peers. Those first run etcd, and then wait as esker."""
+    first, *others = cluster = started(new_cluster(), etcd)
+    first.client.put(b"color", b"red")
+    first.kill()
+    volume = first.data_dir.rename(first.directory / "volume")
+    first.flags["initial-cluster"] = initial_cluster([first])
+    switch([first])
+    says(first, "an etcd cluster has a member at its address")
+    kill(cluster)
+    switch(others)
+    says(others[0], "switch from etcd")
+    first.log_path.write_text("")
+    first.start()
+    says(first, "an etcd cluster has a member at its address")
+    volume.rename(first.data_dir)
+    assert has_color(cluster)
+
+
+def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) -> None:
+    survivor, late, _ = cluster = started(new_cluster(), ANY_ETCD)
+    late.flags["force-new-cluster"] = "true"
+    switch([late])
+    assert late.wait_exit() == 1 and "another member still runs etcd" in late.log()
+    survivor.client.put(b"color", b"red")
+    kill(cluster)
     switch([survivor])
     says(survivor, "--force-new-cluster")
-    survivor.flags["force-new-cluster"] = "true"
+    late.start()
+    assert late.wait_exit() == 1 and survivor.peer_url in says(late, "has more recent data")
+    survivor.flags["force-new-cluster"] = late.flags.pop("force-new-cluster")
     switch([survivor])
     survivor.wait_healthy()
+    assert late.peer_url not in says(survivor, "To go back to etcd")
     switch([late])
     advice = says(late, "is running under esker")
     late.stop()
@@ -297,13 +326,13 @@ def adopt_with_crashes(cluster: Cluster, failpoints: str) -> int:
 
 
 @on_each_etcd
-@pytest.mark.parametrize("has_wal_dir", [False, True])
-def test_both_ways_back(
-    new_cluster: NewCluster, etcd: Programs, has_wal_dir: bool, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("wal_dir", ["", "wal", "data/member/wal"])
+def test_both_ways_back(new_cluster: NewCluster, etcd: Programs, wal_dir: str) -> None:
     """Just starting etcd again is neither of them, and must destroy nothing."""
-    cluster = new_cluster(1, **({"wal_dir": tmp_path / "wal"} if has_wal_dir else {}))
-    member = started(cluster, etcd)[0]
+    (member,) = cluster = new_cluster(1)
+    if wal_dir:
+        member.flags["wal-dir"] = str(member.directory / wal_dir)
+    started(cluster, etcd)
     member.client.put(b"color", b"red")
     switch(cluster)
     assert has_color(cluster)
@@ -347,6 +376,16 @@ def test_damaged_files_are_left_alone(new_cluster: NewCluster, message: str) -> 
     switch([member])
     assert member.wait_exit() == 1 and "etcd's files are untouched" in says(member, message)
     assert digests(member.data_dir) == files
+
+
+def test_a_wal_behind_a_link_stays_on_its_disk(new_cluster: NewCluster) -> None:
+    (member,) = cluster = killed_etcd(new_cluster)
+    link, disk = member.data_dir / "member/wal", member.directory / "disk"
+    link.symlink_to(link.rename(disk))
+    switch(cluster)
+    assert member.wait_exit() == 1 and "--wal-dir" in says(member, "is a link or a mount point")
+    member.flags["wal-dir"] = str(disk)
+    assert has_color(cluster.start())
 
 
 def test_too_little_disk(new_cluster: NewCluster) -> None:

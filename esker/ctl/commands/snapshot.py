@@ -216,7 +216,8 @@ def restore(
 def convert(args: Sequence[str]) -> None:
     """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
 
-    The file is data.mdb from a stopped member.
+    The file is data.mdb from a stopped member. It lacks the last writes if that member crashed or
+    was lagging.
     """
     if len(args) != 2:
         fail("snapshot convert expects two arguments: a snapshot and a new file", BAD_ARGUMENTS)
@@ -233,3 +234,4 @@ def convert(args: Sequence[str]) -> None:
     except (ConversionError, OSError) as error:
         fail(str(error))
     click.echo(f"Converted {path} to {target}, an etcd snapshot")
+    click.echo("It lacks the last writes if its member crashed or was lagging.", err=True)

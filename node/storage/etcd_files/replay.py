@@ -111,6 +111,10 @@ def _hashed(request: m.AuthUserAddRequest | m.AuthUserChangePasswordRequest) -> 
 def _caller(applier: Applier, header: _Header, request: Request) -> Caller:
     if isinstance(request, _UNCHECKED):
         return CLUSTER
+    if isinstance(request, m.LeaseRevokeRequest):
+        lessor = applier.lessor
+        if lessor.exists(request.ID) and not lessor.attached(request.ID):
+            return CLUSTER  # etcd checks only the permissions for its keys.
     if not header.username:
         return None
     # In these cases, etcd does not mind if users or roles have changed since the proposal.
@@ -121,9 +125,11 @@ def _caller(applier: Applier, header: _Header, request: Request) -> Caller:
 
 
 def _might_etcd_accept(request: Request, result: object) -> bool:
-    """etcd has no prefix quotas, and some releases check only part of a transaction."""
+    """etcd has no prefix quotas, and older releases check permissions and transactions less."""
     if isinstance(result, errors.PrefixQuotaExceeded):
         return True
+    if isinstance(request, m.AuthRoleGrantPermissionRequest):
+        return isinstance(result, errors.InvalidAuthManagement | errors.InvalidArgument)
     if not isinstance(request, m.TxnRequest):
         return False
     ops = (*request.success, *request.failure)
