@@ -21,7 +21,7 @@ WRONG_FLAGS = [
     ({"election-timeout": "100"}, ["--election-timeout", "100 ms"]),
     ({"listen-client-urls": "ftp://127.0.0.1:1"}, ["--listen-client-urls", "ftp://"]),
     ({"listen-peer-urls": "http://example.org:1"}, ["--listen-peer-urls", "example.org"]),
-    ({"max-request-bytes": "40000000"}, ["--max-request-bytes", "33554432"]),
+    ({"max-request-bytes": "-1"}, ["--max-request-bytes", "-1"]),
     ({"auto-compaction-retention": "soon"}, ["--auto-compaction-retention", "soon"]),
     ({"frobnicate": "yes"}, ["--frobnicate"]),
     ({"cert-file": "/nowhere/cert.pem", "key-file": "/nowhere/key.pem"}, ["/nowhere/cert.pem"]),
