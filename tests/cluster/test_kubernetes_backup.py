@@ -7,7 +7,7 @@ import itertools
 import json
 import os
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -107,8 +107,11 @@ async def switch(etcd: Cluster, esker: Cluster, backup: BackupProcess, private: 
 
 
 @asynccontextmanager
-async def under_load(server: ApiServer) -> AsyncIterator[None]:
-    """Create objects before, during and after the block. One watch must see each of them."""
+async def under_load(server: ApiServer) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Create objects before, during and after the block. One watch must see each of them.
+
+    Yields a function that waits for more events.
+    """
     written: list[float] = []
     events: list[Event] = []
 
@@ -130,7 +133,7 @@ async def under_load(server: ApiServer) -> AsyncIterator[None]:
         start = (await server.pages(CONFIG_MAPS, 100))[0]
         tasks = [group.create_task(follow(start)), group.create_task(write())]
         await wait_more_events()
-        yield
+        yield wait_more_events
         await wait_more_events()
         for task in tasks:
             task.cancel()
@@ -147,12 +150,18 @@ async def test_a_watch_outlives_a_move_from_etcd(new_cluster: NewCluster, tmp_pa
     public, private = etcd.start()[0].client_url, f"http://127.0.0.1:{free_port()}"
     esker[0].client_url = public
     with BackupProcess(tmp_path / "backup", f"{public},{private}", tmp_path / "log") as backup:
-        async with under_load(ApiServer(PROGRAM, tmp_path / "api", [public])):
+        server = ApiServer(PROGRAM, tmp_path / "api", [public])
+        async with under_load(server) as wait_more_events:
             await wait_backed_up(backup, etcd)
             restore = ("backup", "restore", backup.destination, str(file), "--bump-revision=0")
             await asyncio.to_thread(ok, *restore, at="")
             await asyncio.to_thread(restore_into, esker, file)
+            await wait_more_events()
+            before = await versions(server)
+
             await switch(etcd, esker, backup, private)
+            await wait_more_events()
+            assert before.items() <= (await versions(server)).items()
 
 
 @needs_reference
