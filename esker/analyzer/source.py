@@ -101,7 +101,7 @@ class EtcdFile:
 
     def __init__(self, data: FileBytes, half: Half | None) -> None:
         self._file = file = BboltFile(data)
-        meta = dict(row for leaf in file.leaves(b"meta") for row in leaf.rows)
+        meta = dict(file.rows(b"meta"))
         self.compact_revision = int(_MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0])
         self.is_from_esker = any(name.startswith(b"esker") for name in file.buckets)
         pages_before = file.pages_read
@@ -112,7 +112,7 @@ class EtcdFile:
             if (found := _LEASE_TTL(value))
         }
         self.lease_table = (file.pages_read - pages_before) * file.page_size
-        self.alarms = _alarms(key for leaf in file.leaves(b"alarm") for key, _ in leaf.rows)
+        self.alarms = _alarms(key for key, _ in file.rows(b"alarm"))
         for bucket in file.buckets:
             if bucket not in (b"key", b"meta", b"lease", b"alarm"):
                 list(file.leaves(bucket))  # Read only to count their pages.

@@ -117,11 +117,8 @@ def may_have_restarted(client: BlockingClient, since: float) -> bool:
     """Return True unless a member is known to have been running since that Unix time."""
     for endpoint in client.endpoints:
         with suppress(Error):
-            if (
-                read_gauge(client.settings, endpoint, "process_start_time_seconds")
-                + START_TIME_ERROR_SECONDS
-                < since
-            ):
+            started = read_gauge(client.settings, endpoint, "process_start_time_seconds")
+            if started + START_TIME_ERROR_SECONDS < since:
                 return False
     return True
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from typing import IO, BinaryIO, NamedTuple, TypeVar
 
 import msgspec
@@ -59,7 +59,7 @@ _KeyValue, _Lease = protobuf_class(EtcdKeyValue), protobuf_class(EtcdLease)
 
 def snapshot_revisions(snapshot: BboltFile) -> tuple[int, int]:
     """Return a snapshot's compaction revision and its current revision. Raises DamagedFile."""
-    meta = dict(_rows(snapshot, b"meta"))
+    meta = dict(snapshot.rows(b"meta"))
     marks = [decode_row_key(meta[name]).main for name in _COMPACTION_MARKS if name in meta]
     last = snapshot.last_key(b"key")
     return max(marks, default=0), max(*marks, 1, decode_row_key(last).main if last else 1)
@@ -67,19 +67,15 @@ def snapshot_revisions(snapshot: BboltFile) -> tuple[int, int]:
 
 def snapshot_auth(snapshot: BboltFile) -> Auth:
     """Raises DamagedFile."""
-    return Auth.stored_in(_rows(snapshot, b"auth"))
+    return Auth.stored_in(snapshot.rows(b"auth"))
 
 
 def snapshot_changes(snapshot: BboltFile) -> Iterator[tuple[bytes, bytes, bytes]]:
     """Yield (row key, key, message) in revision order. Raises DamagedFile."""
-    for position, message in _rows(snapshot, b"key"):
+    for position, message in snapshot.rows(b"key"):
         # `etcdutl snapshot restore --bump-revision` leaves a row without a key.
         if key := _KeyValue.FromString(message).key:
             yield position, key, message
-
-
-def _rows(snapshot: BboltFile, bucket: bytes) -> Iterator[Row]:
-    return chain.from_iterable(leaf.rows for leaf in snapshot.leaves(bucket))
 
 
 def fetch_all(
@@ -225,7 +221,7 @@ class History:
     def members(self) -> list[EtcdMember]:
         """Return the members at the time of the snapshot that had started by then."""
         try:
-            rows = _rows(self._snapshot, b"members")
+            rows = self._snapshot.rows(b"members")
             found = [msgspec.json.decode(row, type=EtcdMember) for _, row in rows]
         except msgspec.DecodeError as error:
             raise DamagedFile(f"a member cannot be decoded: {error}") from error
@@ -252,7 +248,7 @@ class History:
 
         A `compacted` beyond the last change becomes the database's current revision.
         """
-        meta = dict(_rows(self._snapshot, b"meta"))
+        meta = dict(self._snapshot.rows(b"meta"))
         if compacted:
             meta |= dict.fromkeys(_COMPACTION_MARKS, row_key(compacted, 0))
         replaced: dict[bytes, Iterable[Row]] = {
@@ -263,12 +259,12 @@ class History:
         }
         writer = BboltWriter(file)
         for bucket in sorted({*self._snapshot.buckets, *buckets}):
-            writer.add_bucket(bucket, replaced.get(bucket, _rows(self._snapshot, bucket)))
+            writer.add_bucket(bucket, replaced.get(bucket, self._snapshot.rows(bucket)))
         writer.finish()
 
     def lease_rows(self, default_ttl: int) -> tuple[list[Row], list[int]]:
         """Return the snapshot's leases and the newer ones, and those that got `default_ttl`."""
-        return self.tail.lease_rows(dict(_rows(self._snapshot, b"lease")), default_ttl)
+        return self.tail.lease_rows(dict(self._snapshot.rows(b"lease")), default_ttl)
 
     def _uncompacted(self, compacted: int, reporter: Reporter) -> Iterator[Row]:
         live = self._live_rows(compacted)
@@ -380,7 +376,7 @@ def _later_auth(
             with tempfile.TemporaryFile() as copy, suppress(BadBackupFile):
                 fetch_snapshot(catalog.destination, file, copy)
                 snapshot = BboltFile(FileBytes(copy))
-                return file, {bucket: list(_rows(snapshot, bucket)) for bucket in _AUTH_BUCKETS}
+                return file, {bucket: list(snapshot.rows(bucket)) for bucket in _AUTH_BUCKETS}
     return None
 
 

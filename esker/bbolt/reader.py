@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from itertools import product
+from itertools import chain, product
 from typing import IO, NamedTuple, Protocol
 
 import msgspec
@@ -161,6 +161,10 @@ class BboltFile:
             raise DamagedFile(f"page 0: the bucket {bucket!r} has no root")
         _, kind, count, _ = HEADER.unpack_from(inline)
         return iter([Leaf(0, read_leaf(TreePage(0, kind, count, inline), 0))])
+
+    def rows(self, bucket: bytes) -> Iterator[Row]:
+        """Yield a bucket's rows in key order; none if the bucket does not exist."""
+        return chain.from_iterable(leaf.rows for leaf in self.leaves(bucket))
 
     def last_key(self, bucket: bytes) -> bytes:
         """Return a bucket's highest key without a scan, or nothing if the bucket is empty."""

@@ -224,9 +224,15 @@ def connection_flags() -> list[str]:
     return [f"--{name.replace('_', '-')}={value}" for name, value in values.items()]
 
 
+def _given_format() -> str:
+    """etcdctl accepts `-w=json`, of which click keeps the equals sign."""
+    given: str = setting("write_out", "simple")
+    return given.removeprefix("=")
+
+
 def write_format() -> str:
     """Return the selected output format."""
-    chosen: str = setting("write_out", "simple").removeprefix("=")  # As in etcdctl's -w=json.
+    chosen = _given_format()
     if chosen not in FORMATS:
         fail("unsupported output format", BAD_FEATURE)
     return chosen
@@ -236,7 +242,7 @@ def take_format(name: str) -> bool:
     """Return whether a format that only the calling command prints was selected. If so, the code
     that it shares with other commands sees the default format from now on.
     """
-    if setting("write_out", "simple").removeprefix("=") != name:
+    if _given_format() != name:
         return False
     click.get_current_context().meta.setdefault(_KEY, {})["write_out"] = "simple"
     return True

@@ -168,7 +168,7 @@ def _read_etcd_contents(path: str) -> Contents:
         try:
             opened = BboltFile(FileBytes(file))
             crc = reduce(google_crc32c.extend, chunks(), 0)
-            meta = dict(row for leaf in opened.leaves(b"meta") for row in leaf.rows)
+            meta = dict(opened.rows(b"meta"))
         except (DamagedFile, struct.error) as error:
             raise SnapshotError(f"{path} is damaged: {error}") from error
         except Malformed as error:

@@ -15,7 +15,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 from esker.node.config import values
 from esker.node.config.etcd_flags import UNUSED, canonical, expand, is_boolean
-from esker.node.config.values import Adjusted
 
 _TLS_KEYS = {
     "cert-file",
@@ -95,7 +94,7 @@ class RawSettings:
         for name, (text, where) in self.values.items():
             try:
                 parsed[name] = self.readers[name](text)
-            except Adjusted as warning:
+            except values.Adjusted as warning:
                 parsed[name] = warning.value
                 self.notes.append(f"{where}: {warning}")
             except ValueError as error:

@@ -312,8 +312,7 @@ def _way_back(config: NodeConfig, found: EtcdDirectory, members: Sequence[Member
         restore.append(f"--wal-dir={wal_dir}")
 
     def swap_in(member: str, wal: str) -> str:
-        ours = (paths.member, paths.wal) if paths.has_separate_wal else (paths.member,)
-        steps = [_move(path, _unused(path + ".esker")) for path in ours]
+        steps = [_move(path, _unused(path + ".esker")) for path in paths.roots]
         if paths.has_separate_wal:
             steps.append(f"mv {quote(wal)}/*.wal {quote(config.wal_dir)}")
         return " && ".join([*steps, _move(member, paths.member)])

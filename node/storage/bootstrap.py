@@ -128,6 +128,11 @@ class Directories(NamedTuple):
         return not os.path.abspath(self.wal).startswith(os.path.abspath(self.member) + os.sep)
 
     @property
+    def roots(self) -> list[str]:
+        """The folders that must be moved to move all of the member's files."""
+        return [self.member, self.wal] if self.has_separate_wal else [self.member]
+
+    @property
     def damage_marker(self) -> str:
         return os.path.join(self.member, "DAMAGED")
 

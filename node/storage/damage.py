@@ -153,13 +153,12 @@ def move_away_command(config: NodeConfig) -> str:
     It moves the folders inside, because the directory itself may be a mount point.
     """
     directories = Directories.of(config)
-    is_separate = directories.has_separate_wal
-    paths = [directories.member, directories.wal] if is_separate else [directories.member]
+    paths = directories.roots
     suffixes = (f".old-{number}" for number in count(1))
     suffix = next(s for s in suffixes if not any(os.path.lexists(path + s) for path in paths))
     present = [path for path in paths if os.path.lexists(path)] or paths
     steps = [shlex.join(["mv", path, path + suffix]) for path in present]
-    if is_separate and segments_in(config.wal_dir):  # They are etcd's.
+    if directories.has_separate_wal and segments_in(config.wal_dir):  # They are etcd's.
         source, target = shlex.quote(config.wal_dir), shlex.quote(directories.wal + suffix)
         steps += [f"mkdir -p {target}", f"mv {source}/*.wal {target}"]
     return " && ".join(steps)

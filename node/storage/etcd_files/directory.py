@@ -179,7 +179,7 @@ def _read_directory(snap_dir: str, wal_dir: str) -> EtcdDirectory:
 
 def _read_database(path: str) -> _Database:
     def rows(bucket: bytes) -> dict[bytes, bytes]:
-        return dict(row for leaf in file.leaves(bucket) for row in leaf.rows)
+        return dict(file.rows(bucket))
 
     with open_etcd_file(path) as file:
         meta, last_key = rows(b"meta"), file.last_key(b"key")
