@@ -21,7 +21,6 @@ from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile, StaleAuth
 from esker.backup.files import (
-    NO_USERS_YET,
     UNKNOWN_AUTH,
     Auth,
     Change,
@@ -384,20 +383,29 @@ def last_confirmed(catalog: Catalog, point: Point) -> Point:
     """Return `point`, or else the last one before it whose users and roles are known.
 
     If the cluster or the backup dies during a round, the changes of that round are stored without
-    that knowledge. Where there have never been any users, those changes matter more than the doubt.
+    that knowledge.
     """
 
     def is_confirmed(file: File) -> bool:
         try:
             contents = unpack_changes(file, fetch_changes(catalog.destination, file))
         except BadBackupFile:
-            return True  # A restore that needs this file reports it.
-        return contents.auth_confirmed or NO_USERS_YET.covers(contents.auth)
+            return file.after < point.revision  # Then the restore needs the file, and reports it.
+        return contents.auth_confirmed
 
     generation = point.generation
     newest_first = sorted(generation.changes, key=lambda file: (file.last, file.time), reverse=True)
     confirmed = [*generation.snapshots, *islice(filter(is_confirmed, newest_first), 1)]
     return Point(generation, min(point.revision, max(file.last for file in confirmed)))
+
+
+def describe_unconfirmed(confirmed: Point, point: Point) -> str:
+    """Say why `last_confirmed` has returned `confirmed` for `point`, and what to do."""
+    return (
+        "the backup was interrupted before it could ask whether users or roles had changed after"
+        f" revision {confirmed.revision}. If they had not, add --old-auth to get revision"
+        f" {point.revision}"
+    )
 
 
 def stale_auth(have: Auth, source: str) -> StaleAuth:

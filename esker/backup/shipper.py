@@ -18,6 +18,7 @@ import time
 from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field
 from io import BytesIO
 from itertools import cycle, groupby, islice
@@ -222,10 +223,12 @@ class Shipper:
             try:
                 chain.pending.auth_confirmed = False
                 watch.receive(deadline, header.revision)
-                # After the changes, so that a secret is never filed under an earlier state.
-                source.auth = chain.pending.auth = auth.read()
-                chain.pending.auth_confirmed = True
+                source.auth = _confirm_auth(chain.pending, auth)
                 _look_up_leases(member, chain)
+            except (KeyboardInterrupt, SystemExit):
+                with suppress(Error):  # The changes stay unconfirmed, which a restore reports.
+                    _confirm_auth(chain.pending, auth)
+                raise
             finally:
                 current = self._seal(chain, header.revision, probed_at)
             deadline = time.monotonic() + ROUND_SECONDS
@@ -480,6 +483,13 @@ class _Watch:
             pending.last, pending.anchor = revision, _anchor(changes)
             size += sum(len(change.key) + len(change.message) + 100 for change in changes)
         return size
+
+
+def _confirm_auth(pending: Changes, reader: AuthReader) -> Auth:
+    """Ask after the changes have arrived, so that no secret is filed under an earlier state."""
+    pending.auth = reader.read()
+    pending.auth_confirmed = True
+    return pending.auth
 
 
 def _change(revision: int, event: Event) -> Change:

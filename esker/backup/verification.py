@@ -42,7 +42,14 @@ from esker.backup.files import (
     unpack_changes,
 )
 from esker.backup.moments import show_time
-from esker.backup.rebuild import Restored, fetch_all, open_history, write_snapshot
+from esker.backup.rebuild import (
+    Restored,
+    describe_unconfirmed,
+    fetch_all,
+    last_confirmed,
+    open_history,
+    write_snapshot,
+)
 from esker.client import BlockingClient, Compacted, Error, LoginRequired, rpcs
 from esker.mvcc.backend import KEY
 from esker.mvcc.kv import KeyValue
@@ -133,6 +140,9 @@ def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[
         restored, result = _restore(catalog, point, reporter)
         detail = f"the latest restorable point, {point}, has {len(restored)} keys"
         yield Verdict("restore", OK if is_latest else FAILED, detail)
+        if (confirmed := last_confirmed(catalog, point)).revision < point.revision:
+            why = describe_unconfirmed(confirmed, point)
+            yield Verdict("auth", WARNING, f"a restore leaves out the last changes, because {why}")
         # A restore goes by what the backup recorded, which may be more than the cluster shows.
         uncovered = [
             each

@@ -435,6 +435,20 @@ def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_pat
     assert done.code == 1 and "it is at revision 3, but the backup ends at revision 2" in done.out
 
 
+def test_a_stopped_backup_confirms_its_last_changes(
+    new_servers: NewServers, tmp_path: Path
+) -> None:
+    cluster = new_servers(ESKER, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(1)
+        with ModelWriter(cluster, 1, [0]) as writer:
+            wait_until("some writes", lambda: writer.revision > 30)
+            backup.process.terminate()
+            assert backup.process.wait(30) == 0
+    restore = run("backup", "restore", backup.destination, str(tmp_path / "restored.db"))
+    assert restore.code == 0 and "--old-auth" not in restore.err
+
+
 def test_compactions_do_not_fail_verify(new_servers: NewServers, tmp_path: Path) -> None:
     cluster = new_servers(ESKER, 1).start()
     client = cluster[0].client

@@ -34,6 +34,7 @@ from esker.backup.moments import Moment, show_time
 from esker.backup.rebuild import (
     UNKNOWN_TTL_SECONDS,
     Restored,
+    describe_unconfirmed,
     last_confirmed,
     open_history,
     write_snapshot,
@@ -116,7 +117,7 @@ def run(
 
 
 def _stop(*_: object) -> NoReturn:
-    raise click.exceptions.Exit(0)
+    raise SystemExit(0)
 
 
 def _exit_on_error(work: Callable[[], None]) -> None:
@@ -345,11 +346,7 @@ def _locate_confirmed(catalog: Catalog, to: Moment | None) -> Point:
     point = _locate(catalog, to)
     confirmed = last_confirmed(catalog, point)
     if confirmed.revision < point.revision:
-        problem = (
-            f"the backup was interrupted before it could ask whether users or roles had changed"
-            f" after revision {confirmed.revision}. If they had not, add --old-auth to get revision"
-            f" {point.revision}"
-        )
+        problem = describe_unconfirmed(confirmed, point)
         if isinstance(to, int):
             fail(problem)
         click.echo(f"Warning: leaving out the last changes, because {problem}.", err=True)

@@ -18,7 +18,15 @@ from esker.backup import verification
 from esker.backup.catalog import Catalog
 from esker.backup.destination import Directory
 from esker.backup.errors import BackupError
-from esker.backup.files import Auth, Change, Changes, new_generation, pack_changes, store_snapshot
+from esker.backup.files import (
+    NO_USERS_YET,
+    Auth,
+    Change,
+    Changes,
+    new_generation,
+    pack_changes,
+    store_snapshot,
+)
 from esker.backup.keeper import delete_expired
 from esker.backup.rebuild import Tail, keys_at, snapshot_auth, snapshot_revisions
 from esker.bbolt.reader import BboltFile
@@ -457,12 +465,10 @@ def test_a_restore_never_has_older_users_unasked(backup: Backup, before: Auth, c
     assert auth_after_restore(backup, "--to=15") == auth_after_restore(backup) == after
 
 
-@pytest.mark.parametrize("enabled", [False, True])
-def test_changes_whose_users_are_unknown_are_left_out(
-    backup: Backup, enabled: bool, capsys
-) -> None:
+@pytest.mark.parametrize("auth", [NO_USERS_YET, Auth(3), Auth(3, enabled=True)])
+def test_changes_whose_users_are_unknown_are_left_out(backup: Backup, auth: Auth, capsys) -> None:
     """The cluster died before the backup could ask, and a secret may have followed a revocation."""
-    backup.auth = Auth(3, enabled)
+    backup.auth = auth
     backup.add_snapshot(1), backup.add_changes(1, 10)
     backup.add_changes(10, 20, auth_confirmed=False)
     assert auth_after_restore(backup)
@@ -471,6 +477,15 @@ def test_changes_whose_users_are_unknown_are_left_out(
     assert auth_after_restore(backup, "--to=15") is None
     assert auth_after_restore(backup, "--old-auth")
     assert "Restored revision 20 " in capsys.readouterr().out
+    assert "add --old-auth to get revision 20" in verify(backup, capsys)[1]
+
+
+def test_a_damaged_file_confirms_no_users(backup: Backup) -> None:
+    backup.add_snapshot(1), backup.add_changes(1, 10, auth_confirmed=False)
+    later = backup.add_changes(10, 20)
+    assert auth_after_restore(backup, "--to=10") is not None
+    later.write_bytes(b"damaged")
+    assert auth_after_restore(backup, "--to=10") is None
 
 
 def test_a_time_has_its_own_users_even_if_no_key_has_changed_since(backup: Backup) -> None:
