@@ -6,9 +6,11 @@ import hashlib
 import json
 import os
 import shutil
+import subprocess
 from collections.abc import Callable, Iterable
 from itertools import count
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -285,6 +287,30 @@ def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) ->
     wait_until("it has a copy", lambda: b"color" in served(late.client, serializable=True))
 
 
+@on_each_etcd
+def test_the_converting_member_is_lost_before_it_sends_a_copy(
+    new_cluster: NewCluster, etcd: Programs
+) -> None:
+    cluster = started(new_cluster(), etcd)
+    cluster[0].client.put(b"color", b"red")
+    kill(cluster)
+    for member in cluster:
+        member.command = COMMAND
+        member.start(failpoints="snapshot.before_copy=sleep(60000)")
+    for member in cluster:
+        says(member, "To go back to etcd")
+    (lost,) = (member for member in cluster if "converted etcd's database" in member.log())
+    lost.kill()
+    cluster.members.remove(lost)
+    for member in cluster:
+        member.stop()
+        follow((member.data_dir / "member/snap/db/README").read_text(), "mv")
+    at = all_of(started(cluster, etcd))
+    wait_until("it is removed", lambda: not run("member", "remove", lost.name, at=at).code)
+    switch(cluster)
+    assert has_color(cluster) and len(cluster[0].client.members()) == 2
+
+
 @pytest.mark.parametrize("has_wal_dir", [False, True])
 @pytest.mark.parametrize("failpoint", ADOPTION_FAILPOINTS)
 def test_a_restart_finishes_a_killed_adoption(
@@ -376,6 +402,59 @@ def test_damaged_files_are_left_alone(new_cluster: NewCluster, message: str) -> 
     switch([member])
     assert member.wait_exit() == 1 and "etcd's files are untouched" in says(member, message)
     assert digests(member.data_dir) == files
+
+
+@on_each_etcd
+def test_a_received_database_that_is_not_in_place_yet(
+    new_cluster: NewCluster, etcd: Programs
+) -> None:
+    """etcd records a leader's snapshot first, and then renames the file to `db`."""
+    (member,) = cluster = started(new_cluster(1, snapshot_count=10), etcd)
+    member.stop()
+    snap = member.data_dir / "member/snap"
+    early, client = (snap / "db").read_bytes(), cluster.start()[0].client
+    wait_until(
+        "a snapshot", lambda: bool(client.put(b"color", b"red")) and any(snap.glob("*.snap"))
+    )
+    member.stop()
+    received = (snap / "db").read_bytes()
+    (snap / "db").write_bytes(early)
+    switch(cluster)
+    assert member.wait_exit() == 1 and "untouched" in says(member, "older than the snapshot")
+    _, index_and_suffix = max(snap.glob("*.snap")).name.split("-")
+    (snap / f"{index_and_suffix}.db").write_bytes(received)
+    assert has_color(cluster.start())
+
+
+@on_each_etcd
+def test_a_member_with_the_corrupt_alarm_is_not_adopted(
+    new_cluster: NewCluster, etcd: Programs
+) -> None:
+    accused, _ = cluster = started(new_cluster(2), etcd)
+    accused.client.put(b"color", b"red")
+    accused.client.call("maintenance/alarm", {"action": 1, "memberID": accused.id, "alarm": 2})
+    switch([accused])
+    assert accused.wait_exit() == 1 and "untouched" in says(accused, "CORRUPT alarm for this")
+    accused.command = (etcd.etcd,)
+    accused.start()
+    wait_until("no alarm", lambda: not run("alarm", "disarm", at=accused.client_url).code)
+    switch(cluster)
+    assert has_color(cluster)
+
+
+@pytest.mark.parametrize("writes", [0, 1, 30], ids=["none", "in the log", "in a snapshot"])
+def test_v2_keys_get_a_warning(new_cluster: NewCluster, writes: int) -> None:
+    usage = subprocess.run([ANY_ETCD.etcd, "--help"], capture_output=True, check=False)
+    if b"--enable-v2" not in usage.stdout + usage.stderr:
+        pytest.skip("this etcd has no v2 API")
+    (member,) = cluster = started(new_cluster(1, enable_v2="true", snapshot_count=10), ANY_ETCD)
+    if writes:
+        urlopen(Request(f"{member.client_url}/v2/keys/old", b"value=1", method="PUT")).close()
+    for _ in range(1 + writes):
+        member.client.put(b"color", b"red")
+    switch(cluster)
+    assert has_color(cluster)
+    assert ("its keys will NOT be adopted" in member.log()) == bool(writes)
 
 
 def test_a_wal_behind_a_link_stays_on_its_disk(new_cluster: NewCluster) -> None:
