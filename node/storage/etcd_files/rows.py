@@ -209,7 +209,9 @@ def _auth_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 def _users_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, value in rows:
         user = _read_user(value)
-        yield key, _pack(User(user.password, tuple(sorted(user.roles))))
+        # etcd 3.4 stores a new password even for a user who may not have one, and ignores it.
+        password = b"" if user.options and user.options.no_password else user.password
+        yield key, _pack(User(password, tuple(sorted(user.roles))))
 
 
 def _roles_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
