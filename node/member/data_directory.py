@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 
 from esker.mvcc.errors import CorruptionError
+from esker.node.api.messages import Member
 from esker.node.apply.members import Members
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
@@ -215,11 +216,11 @@ class DataDirectory:
         assert loaded is not None, "only intact files are opened"
         return loaded
 
-    async def adopt(self, joining: MemberIdentity | None, term: int) -> None:
+    async def adopt(self, joining: MemberIdentity | None, members: list[Member], term: int) -> None:
         """Prepare a replacement for etcd's files or, if that is done, put it in their place.
 
         Decide again in between. A conversion can take minutes, during which the operator may have
-        gone back to etcd on the other members.
+        gone back to etcd on the other members. `members` are those of the cluster to join.
         """
         assert self._etcd is not None, "only etcd's files are adopted"
         if self._prepared == (joining, term):
@@ -229,7 +230,7 @@ class DataDirectory:
         if joining is None:
             await self._convert(self._etcd, term)
         else:
-            self._adoption.prepare_join(self._etcd, joining)
+            self._adoption.prepare_join(self._etcd, joining, members)
         self._prepared = joining, term
 
     async def _convert(self, etcd: EtcdDirectory, term: int) -> None:

@@ -169,7 +169,8 @@ class _Lifecycle:
     async def _adopt(self, decision: Decision) -> None:
         """Take the next step. Keep reporting meanwhile, so that probes get a response."""
         joining = _identity_in(decision) if decision.cluster else None
-        step = asyncio.create_task(self._files.adopt(joining, decision.floor.term + 1))
+        members = decision.cluster.state.members if decision.cluster else []
+        step = asyncio.create_task(self._files.adopt(joining, members, decision.floor.term + 1))
         try:
             while not step.done():
                 await self._waiting.report("the conversion of etcd's data", "")
@@ -216,7 +217,7 @@ class _Lifecycle:
         if decision.action is Action.OPEN:
             self._warnings.warn(self._advise(directory, decision, Heard()).text)
             return
-        if decision.reason not in (Reason.TWIN, Reason.SIBLING, Reason.DUPLICATE):
+        if not decision.gives_way and decision.reason is not Reason.DUPLICATE:
             self._shutdown.fail(Restart("it has learned that these files may not be its own"))
             return
         text = self._advise(directory, decision, Heard()).text
@@ -225,7 +226,7 @@ class _Lifecycle:
 
     def _keep_down(self, decision: Decision, text: str) -> None:
         """A cluster that has given way must not return when the other one is silent for a while."""
-        if decision.reason in (Reason.TWIN, Reason.SIBLING):
+        if decision.gives_way:
             record_divergence(self._seams.disk, self._config, text)
 
     async def after_error(self, member: RunningMember, error: Exception) -> None:

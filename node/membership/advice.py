@@ -78,6 +78,18 @@ _ADVICE = {
         " cluster, stop that one, and restart this member",
         "its files from etcd",
     ),
+    Reason.ETCD_TWIN: Advice(
+        "This address belongs to a cluster that is leaving etcd, but {data_dir} was empty, and has"
+        " been a cluster of its own since. This member stays down, and keeps any writes that it has"
+        " taken. Check --data-dir, and that its volume is mounted. If etcd's files are lost, run"
+        " {move}, and replace this member under etcd before you switch." + _KEEP
+    ),
+    Reason.ETCD_UNREACHABLE: Advice(
+        "{data_dir} has etcd's files of {seat}, but this process cannot be reached at that URL."
+        " They stay untouched. Check --listen-peer-urls, DNS and the peer certificate. If the"
+        " address has changed, start etcd again, run {update}, and then switch",
+        "its peer URL to be reachable",
+    ),
     Reason.ETCD_NO_FORCE: Advice(
         "--force-new-cluster is set, but {obstacle}. etcd's files are untouched. Restart this"
         " member without the flag, which is only for the most recent survivor. If you do mean this"
@@ -96,10 +108,11 @@ _ADVICE = {
     ),
     Reason.ETCD_CONFLICT: Advice(
         "{data_dir} has etcd's files, but {cluster} is running under esker, and does not continue"
-        " them: they were restored or put back, have later writes, or their member was removed. To"
-        " use them, stop that cluster, and restore or put back etcd's files on its members too. To"
-        " join it instead, and give up what only these files have, run {join}, and restart this"
-        " member with {settings}{without_force}",
+        " them: it was started without its volumes, or these files were restored or put back, have"
+        " later writes, or their member was removed. To use them, stop that cluster, and mount,"
+        " restore or put back etcd's files on its members too. To join it instead, and give up what"
+        " only these files have, run {join}, and restart this member with"
+        " {settings}{without_force}",
         "the other members to be restored",
     ),
     Reason.DIVERGED: Advice("{finding}"),
@@ -246,6 +259,7 @@ def advise(
         add=add,
         join=" and ".join(_steps_to_join(flags, directory, decision, add=add, move=move)),
         remove=f"`eskerctl{endpoints} member remove {seat.ID:x}`" if seat else "",
+        update=f"`eskerctl member update {seat.ID:x} --peer-urls={urls}`" if seat else "",
         recreate=shlex.join(["mkdir", "-p", config.data_dir]),
         give_up=shlex.join(["rm", "-r", os.path.join(config.data_dir, BUILDING)]),
         forget=shlex.join(["rm", "-f", Directories.of(config).divergence_marker]),

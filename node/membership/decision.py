@@ -67,6 +67,8 @@ class Reason(Enum):
     ETCD_NO_FORCE = "etcd-no-force"
     ETCD_NO_VOTE = "etcd-no-vote"
     ETCD_PEERS = "etcd-peers"
+    ETCD_TWIN = "etcd-twin"
+    ETCD_UNREACHABLE = "etcd-unreachable"
     FOREIGN = "foreign"
     INTACT = "intact"
     LISTENING = "listening"
@@ -111,6 +113,11 @@ class Decision(NamedTuple):
     def is_waiting_for_home(self) -> bool:
         """Whether the member has found its own cluster, but cannot take its seat yet."""
         return self.action is Action.REPLACE or self.reason is Reason.MISSING_VOTERS
+
+    @property
+    def gives_way(self) -> bool:
+        """Whether the member's cluster must stop for another one, and stay down."""
+        return self.reason in (Reason.TWIN, Reason.ETCD_TWIN, Reason.SIBLING)
 
 
 _OPEN = Decision(Action.OPEN, Reason.INTACT)
@@ -361,6 +368,8 @@ def _with_etcd_files(flags: Flags, files: Description, heard: Heard) -> Decision
             if has_everything and is_free and not flags.force_new_cluster:
                 return Decision(Action.ADOPT, Reason.ETCD_ADOPTED, cluster, seat)
             return Decision(Action.WAIT, Reason.ETCD_CONFLICT, cluster)
+    if own and states and not flags.force_new_cluster and not _is_reachable(own, heard):
+        return Decision(Action.WAIT, Reason.ETCD_UNREACHABLE, seat=own)
     if own is None or (own.isLearner and not flags.force_new_cluster):
         return Decision(Action.WAIT, Reason.ETCD_NO_VOTE)
     progress = {files.member: files.etcd} | {
@@ -369,6 +378,15 @@ def _with_etcd_files(flags: Flags, files: Description, heard: Heard) -> Decision
         if _is_member(state, files.cluster, number) and state.etcd
     }
     return _among_etcd_members(flags, files.members, own, progress, heard)
+
+
+def _is_reachable(own: Member, heard: Heard) -> bool:
+    """Whether this process or a peer has reached it at the URL in the member list. Under etcd, a
+    member works without that.
+    """
+    at_seat = heard.at(frozenset(own.peerURLs))
+    is_dialed = heard.is_dialed_by_etcd or any(r.state.etcd and not r.url for r in heard.reports)
+    return is_dialed if at_seat is None else at_seat.process == heard.process
 
 
 def _among_etcd_members(
@@ -380,7 +398,8 @@ def _among_etcd_members(
 ) -> Decision:
     """`progress` has the members that are waiting with etcd's files, by ID."""
     missing = [m for m in members if m.ID not in progress and (m.name or not m.isLearner)]
-    candidates = [m for m in members if m == own or (m.ID in progress and not m.isLearner)]
+    waiting = [member for member in members if member.ID in progress]
+    candidates = [member for member in waiting if flags.force_new_cluster or not member.isLearner]
     newest = max(candidates, key=lambda member: (progress[member.ID], member.ID))
     if flags.force_new_cluster:
         if missing and heard.is_dialed_by_etcd:
@@ -481,6 +500,8 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     lists_peer = any(Cluster(files).member_at(urls) for urls in flags.peers.values())
     if _is_stranger(flags, files, own) and own.name and flags.peers and not lists_peer:
         return Decision(Action.EXIT, Reason.FOREIGN, seat=own)
+    if any(_gives_way_to_etcd(flags, directory, report.state) for report in heard.reports):
+        return Decision(Action.EXIT, Reason.ETCD_TWIN)
     is_alone, others = len(files.members) == 1, _other_clusters(directory, heard)
     if is_alone and (decision := _as_only_member(flags, directory, heard, own, others)):
         return decision
@@ -597,10 +618,25 @@ def _gives_way(flags: Flags, directory: Directory, other: Cluster) -> bool:
     is_larger = len(theirs.members) > len(files.members)
     if is_larger and other.has_leader:
         return True
-    if files.cluster != flags.cluster_id or directory.removed or files.adopted:
-        return False  # It was restored, forced or adopted, so the operator wants it.
+    if _is_deliberate(flags, directory):
+        return False
     has_grown = has_same_id and is_larger and theirs.index > files.index
     return has_grown or files.revision == 1 < theirs.revision
+
+
+def _gives_way_to_etcd(flags: Flags, directory: Directory, theirs: Description) -> bool:
+    """The same question, if the other member is waiting with etcd's files."""
+    files = directory.state
+    if theirs.etcd is None or Cluster(files).get(theirs.member) or _is_deliberate(flags, directory):
+        return False
+    is_ahead = theirs.etcd.last_index > files.index or theirs.etcd.revision > files.revision
+    return is_ahead and (theirs.cluster == files.cluster or files.revision == 1)
+
+
+def _is_deliberate(flags: Flags, directory: Directory) -> bool:
+    """Whether the cluster was restored, forced or adopted, which shows that it is wanted."""
+    files = directory.state
+    return bool(files.cluster != flags.cluster_id or directory.removed or files.adopted)
 
 
 def _has_seat_in(other: Cluster, member: Member, cluster_id: int) -> bool:

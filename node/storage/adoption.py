@@ -166,9 +166,10 @@ class Adoption:
     def prepare_conversion(self, found: EtcdDirectory, term: int, advance: Advance) -> None:
         """Build a member that has etcd's data, as of an entry of the new `term`."""
         token = self._config.initial_cluster_token
-        is_forced = self._config.force_new_cluster
-        staying = [each for each in found.members if found.member == each.ID or not is_forced]
-        with self._staging(found, staying), self._explaining_damage():
+        voters = [each for each in found.members if not each.isLearner]
+        if self._config.force_new_cluster:
+            voters = [each for each in found.members if found.member == each.ID]
+        with self._staging(found, voters), self._explaining_damage():
             with first_generation(self._staged.backend) as path:
                 to_esker(found.database, path, advance, without=(CLUSTER, MEMBERS))
             self._hit("adopt.after_convert")
@@ -178,21 +179,21 @@ class Adoption:
             with closing(Wal.create(self._disk, self._staged.wal, identity.pack())) as wal:
                 wal.append(HardState(term, 0, first.index), [], first, sync=True)
 
-    def prepare_join(self, found: EtcdDirectory, identity: MemberIdentity) -> None:
-        """Build an empty member, which will get a copy."""
-        names = {member.ID: member.name for member in found.members}
-        members = [Member(number, names.get(number, ""), urls) for number, urls in identity.peers]
-        with self._staging(found, members):
+    def prepare_join(
+        self, found: EtcdDirectory, identity: MemberIdentity, members: Sequence[Member]
+    ) -> None:
+        """Build an empty member, which will get a copy. `members` may be newer than its files."""
+        with self._staging(found, [each for each in members if not each.isLearner]):
             Wal.create(self._disk, self._staged.wal, identity.pack()).close()
 
     @contextmanager
-    def _staging(self, found: EtcdDirectory, members: Sequence[Member]) -> Iterator[None]:
+    def _staging(self, found: EtcdDirectory, voters: Sequence[Member]) -> Iterator[None]:
         self._discard_stage()
         try:
             note = os.path.join(self._staged.snap, _NOTE)
             for path in (self._staged.backend, *map(os.path.dirname, (note, self._staged.wal))):
                 make_directory(self._disk, path)
-            write_note(self._disk, note, _way_back(self._config, found, members))
+            write_note(self._disk, note, _way_back(self._config, found, voters))
             self._hit("adopt.before_build")
             yield
         except BaseException:
@@ -296,35 +297,50 @@ def _move(source: str, target: str) -> str:
     return join(["mv", source, target])
 
 
-def _way_back(config: NodeConfig, found: EtcdDirectory, members: Sequence[Member]) -> str:
+def _way_back(config: NodeConfig, found: EtcdDirectory, voters: Sequence[Member]) -> str:
     """The commands move the folders inside, because the directory itself may be a mount point."""
     paths, restored = Directories.of(config), _unused(os.path.join(config.data_dir, "restored"))
-    names = {each.ID: each.name or f"{each.ID:x}" for each in members} | {found.member: config.name}
-    listed = [(names[each.ID], url) for each in members for url in each.peerURLs]
-    restore = [
-        "etcdctl" if found.version == (3, 4) else "etcdutl",
-        *("snapshot", "restore", "back.db", f"--data-dir={restored}", f"--name={config.name}"),
-        "--initial-cluster=" + ",".join(f"{name}={url}" for name, url in listed),
-        f"--initial-cluster-token={config.initial_cluster_token}",
-        "--initial-advertise-peer-urls=" + ",".join(u for name, u in listed if name == config.name),
-    ]
-    if wal_dir := _inner_wal_dir(config, restored):
-        restore.append(f"--wal-dir={wal_dir}")
+    move_away = " && ".join(_move(path, _unused(path + ".esker")) for path in paths.roots)
 
     def swap_in(member: str, wal: str) -> str:
-        steps = [_move(path, _unused(path + ".esker")) for path in paths.roots]
+        steps = [move_away]
         if paths.has_separate_wal:
             steps.append(f"mv {quote(wal)}/*.wal {quote(config.wal_dir)}")
         return " && ".join([*steps, _move(member, paths.member)])
 
-    new = Directories.under(restored, "")
+    if any(found.member == each.ID for each in voters):
+        new = Directories.under(restored, "")
+        restore = _restore_command(config, found, voters, restored)
+        here = f", here `{restore} && {swap_in(new.member, new.wal)}`, and start etcd"
+    else:
+        urls = ",".join(url for m in found.members if found.member == m.ID for url in m.peerURLs)
+        add = join(["etcdctl", "member", "add", config.name, "--learner", f"--peer-urls={urls}"])
+        here = (
+            f", and start etcd there. A restore has no learners, so then run `{move_away}` and"
+            f" `{add}` here, and start etcd with the printed settings"
+        )
     return (
         f"Adopted etcd's data directory. Its files are kept in {_kept(paths.member)}, and may be"
         " needed until all members serve. To go back to etcd with the writes made since, stop the"
         " clients, run `eskerctl snapshot save back.db` once, with your endpoints and login, and"
-        " stop all members. With that file, run the command from each member's log (update its"
-        " list if the members have changed), here"
-        f" `{join(restore)} && {swap_in(new.member, new.wal)}`, and start etcd. To go back and LOSE"
-        " those writes, run"
+        " stop all members. With that file, run the command from each voter's log (update its"
+        f" list if the members have changed){here}. To go back and LOSE those writes, run"
         f" `{swap_in(_kept(paths.member), _kept(paths.wal))}` instead, likewise on all members"
     )
+
+
+def _restore_command(
+    config: NodeConfig, found: EtcdDirectory, voters: Sequence[Member], data_dir: str
+) -> str:
+    names = {each.ID: each.name for each in found.members} | {found.member: config.name}
+    listed = [(names.get(m.ID) or f"{m.ID:x}", url) for m in voters for url in m.peerURLs]
+    command = [
+        "etcdctl" if found.version == (3, 4) else "etcdutl",
+        *("snapshot", "restore", "back.db", f"--data-dir={data_dir}", f"--name={config.name}"),
+        "--initial-cluster=" + ",".join(f"{name}={url}" for name, url in listed),
+        f"--initial-cluster-token={config.initial_cluster_token}",
+        "--initial-advertise-peer-urls=" + ",".join(u for name, u in listed if name == config.name),
+    ]
+    if wal_dir := _inner_wal_dir(config, data_dir):
+        command.append(f"--wal-dir={wal_dir}")
+    return join(command)

@@ -20,7 +20,7 @@ from tests.cluster.backups import ModelWriter, restore_into, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, ON_REFERENCE, Programs, needs_etcd, started
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.operating import follow, save, says, use_settings
 from tests.cluster.test_members import newcomer
 
@@ -219,6 +219,20 @@ def test_members_that_were_added_and_removed(new_cluster: NewCluster, etcd: Prog
     wait_until("the same members", lambda: identity(cluster) == before)
     assert all(b"after" in served(each.client, serializable=True) for each in cluster)
 
+    learner = cluster.members.pop()
+    learner.stop()
+    go_back(cluster, etcd)
+    assert has_color(cluster.start()) and len(cluster[0].client.members()) == 2
+    advice = says(learner, "To go back to etcd").split("LOSE")[0]
+    follow(advice, "mv")
+    etcdctl = f"{etcd.etcdctl} --endpoints={at}"
+    use_settings(learner, follow(advice.replace("`etcdctl", f"`{etcdctl}"), etcdctl))
+    learner.command = (etcd.etcd,)
+    cluster.members.append(learner)
+    learner.start()
+    get = ("get", "color", "--consistency=s")
+    wait_until("it has a copy", lambda: "red" in run(*get, at=learner.client_url).out)
+
 
 def test_switching_back_early_loses_nothing(new_cluster: NewCluster) -> None:
     """Two members go back while the third is converting, so it must not use the result."""
@@ -261,6 +275,67 @@ def test_a_late_volume_founds_no_second_cluster(new_cluster: NewCluster, etcd: P
     says(first, "an etcd cluster has a member at its address")
     volume.rename(first.data_dir)
     assert has_color(cluster)
+
+
+@pytest.mark.parametrize("is_wanted", [False, True])
+def test_a_cluster_that_a_late_volume_has_founded_stops(
+    new_cluster: NewCluster, is_wanted: bool
+) -> None:
+    """Its flags list no peers, and those were all down when it started."""
+    first, *others = cluster = started(new_cluster(), ANY_ETCD)
+    first.client.put(b"color", b"red")
+    kill(cluster)
+    volume = first.data_dir.rename(first.directory / "volume")
+    first.flags["initial-cluster"] = initial_cluster([first])
+    switch([first])
+    first.wait_healthy()
+    switch(others)
+    advice = says(first, "is mounted")
+    assert first.wait_exit() == 1
+    if is_wanted:
+        kill(others)
+        first.start()
+        assert first.wait_exit() == 1
+        follow(advice, "rm")
+        first.start()
+        first.wait_healthy()
+    else:
+        first.data_dir = volume
+        first.start()
+        assert has_color(cluster)
+
+
+def test_a_member_that_has_moved_without_an_update(new_cluster: NewCluster) -> None:
+    """etcd tolerates that, because one member's connection serves both directions."""
+    moved, other, _ = cluster = started(new_cluster(), ANY_ETCD)
+    moved.client.put(b"color", b"red")
+    moved.stop()
+    moved.peer_url = f"http://127.0.0.1:{free_port()}"
+    switch([moved])
+    advice = says(moved, "cannot be reached at that URL")
+    moved.stop()
+    moved.command = other.command
+    moved.start()
+    cluster.wait_healthy()
+    follow(advice, "eskerctl", other)
+    assert has_color(cluster)
+    switch(cluster)
+    assert has_color(cluster)
+
+
+@on_each_etcd
+def test_a_passwordless_user_stays_so(new_cluster: NewCluster, etcd: Programs) -> None:
+    """etcd 3.4 stores a new password for such a user, but never accepts it."""
+    at = all_of(cluster := started(new_cluster(1), etcd))
+    for command in ("add root:secret", "grant-role root root", "add bob --no-password"):
+        ok("user", *command.split(), at=at)
+    ok("user", "grant-role", "bob", "root", at=at)
+    ok("user", "passwd", "bob", "--interactive=false", at=at, stdin="unused\n")
+    ok("auth", "enable", at=at)
+    assert "authentication failed" in run("get", "a", "--user=bob:unused", at=at).err
+    switch(cluster)
+    says(cluster[0], "build=")
+    assert "authentication failed" in run("get", "a", "--user=bob:unused", at=at).err
 
 
 def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) -> None:

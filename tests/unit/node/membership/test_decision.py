@@ -520,6 +520,44 @@ def test_etcds_files_give_way_only_to_their_continuation(
     assert decide(flags_of("n3", "all members"), etcd_files(N3, LOGS[2]), heard).action is action
 
 
+def test_a_learner_with_a_more_recent_log_keeps_a_voter_from_being_forced() -> None:
+    own, learner = etcd_files(N1, LOGS[0]), replace(N2, isLearner=True)
+    own.state.members = [N1, learner, N3]
+    heard = heard_from(*map(waiting_with, [own, etcd_files(N2, LOGS[2])]))
+    decision = decide(flags_of("n1", "all members")._replace(force_new_cluster=True), own, heard)
+    assert (decision.reason, decision.seat) == (Reason.ETCD_NO_FORCE, learner)
+
+
+def test_a_member_with_etcds_files_must_be_reached_by_itself_or_a_peer() -> None:
+    flags, own = flags_of("n3", "all members"), etcd_files(N3, LOGS[2])
+    peers = [waiting_with(etcd_files(each, LOGS[0])) for each in (N1, N2)]
+    heard = heard_from(*peers)
+    assert decide(flags, own, heard).reason is Reason.ETCD_UNREACHABLE
+    dialed = heard._replace(reports=[*heard.reports, Report(peers[0])])
+    assert decide(flags, own, dialed).action is Action.ADOPT
+
+
+@pytest.mark.parametrize(
+    ("own", "theirs", "stops"),
+    [
+        pytest.param({}, {}, True, id="founded again"),
+        pytest.param({"index": 99}, {}, True, id="etcd was restored lately"),
+        pytest.param({"revision": 1}, {"cluster": 5}, True, id="other ID, unused"),
+        pytest.param({}, {"cluster": 5}, False, id="other ID, in use"),
+        pytest.param({"index": 99, "revision": 99}, {}, False, id="older files"),
+        pytest.param({"adopted": (1, 1)}, {}, False, id="adopted by force"),
+    ],
+)
+def test_which_clusters_stop_for_an_unknown_member_with_etcds_files(
+    own: dict[str, Any], theirs: dict[str, Any], stops: bool
+) -> None:
+    flags = flags_of("n1", "only itself")._replace(cluster_id=REAL.cluster)
+    files = replace(REAL, members=[N1], **{"index": 5, "revision": 2} | own)
+    told = Report(replace(waiting_with(etcd_files(N2, LOGS[2])), **theirs))
+    decision = decide(flags, Directory(Condition.INTACT, files), Heard([told], inf))
+    assert decision.action is (Action.EXIT if stops else Action.OPEN)
+
+
 GO_AHEAD = {Reason.INTACT, Reason.NEW, Reason.REPLACED, Reason.SEAT_UNUSED}
 GO_AHEAD |= {Reason.ETCD_ADOPTED, Reason.ETCD_NEWEST}
 
