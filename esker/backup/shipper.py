@@ -351,7 +351,9 @@ class Shipper:
             if pending.changes:
                 pending.previous = name
             pending.after, pending.changes, pending.ttls = pending.last, [], {}
-            chain.sealed_at, chain.sealed_auth, chain.queued = now, pending.auth, 0
+            chain.sealed_at, chain.queued = now, 0
+            # The next round must store its confirmation, even if it has no changes.
+            chain.sealed_auth = pending.auth if pending.auth_confirmed else None
         return current
 
     def _upload(self) -> None:
