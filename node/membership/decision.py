@@ -368,7 +368,8 @@ def _with_etcd_files(flags: Flags, files: Description, heard: Heard) -> Decision
             if has_everything and is_free and not flags.force_new_cluster:
                 return Decision(Action.ADOPT, Reason.ETCD_ADOPTED, cluster, seat)
             return Decision(Action.WAIT, Reason.ETCD_CONFLICT, cluster)
-    if own and states and not flags.force_new_cluster and not _is_reachable(own, heard):
+    if own and states and not flags.force_new_cluster and not heard.was_reached:
+        # Under etcd, a member works even if its URL in the member list is out of date.
         return Decision(Action.WAIT, Reason.ETCD_UNREACHABLE, seat=own)
     if own is None or (own.isLearner and not flags.force_new_cluster):
         return Decision(Action.WAIT, Reason.ETCD_NO_VOTE)
@@ -378,15 +379,6 @@ def _with_etcd_files(flags: Flags, files: Description, heard: Heard) -> Decision
         if _is_member(state, files.cluster, number) and state.etcd
     }
     return _among_etcd_members(flags, files.members, own, progress, heard)
-
-
-def _is_reachable(own: Member, heard: Heard) -> bool:
-    """Whether this process or a peer has reached it at the URL in the member list. Under etcd, a
-    member works without that.
-    """
-    at_seat = heard.at(frozenset(own.peerURLs))
-    is_dialed = heard.is_dialed_by_etcd or any(r.state.etcd and not r.url for r in heard.reports)
-    return is_dialed if at_seat is None else at_seat.process == heard.process
 
 
 def _among_etcd_members(

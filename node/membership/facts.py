@@ -183,6 +183,7 @@ class Heard(NamedTuple):
     - `is_dialed_by_etcd`: a running etcd has a peer at this process's address.
     - `is_claimed_by_etcd`: it has heard from etcd, or from a member with etcd's files, however long
       ago. Such a peer falls silent while it is being switched.
+    - `was_reached`: it has been dialed at some time, by a peer or by itself.
     """
 
     reports: Sequence[Report] = ()
@@ -192,6 +193,7 @@ class Heard(NamedTuple):
     new_id: int = 0
     is_dialed_by_etcd: bool = False
     is_claimed_by_etcd: bool = False
+    was_reached: bool = False
 
     def at(self, urls: Urls) -> Description | None:
         """What the process at one of these URLs has said, or None if it is silent."""

@@ -137,11 +137,13 @@ class Survey:
         await self._add_aliases(reports)
         is_dialed = now < self._etcd_dialed_at + TOLD_SECONDS
         is_claimed = is_dialed or any(report.state.etcd for report in reports)
+        is_reached = any(not r.url or r.state.process == self._heard.process for r in reports)
         self._heard = self._heard._replace(
             reports=reports,
             seconds=now - self._began,
             is_dialed_by_etcd=is_dialed,
             is_claimed_by_etcd=is_claimed or self._heard.is_claimed_by_etcd,
+            was_reached=is_reached or is_dialed or self._heard.was_reached,
         )
         return self._heard
 

@@ -175,12 +175,14 @@ async def test_a_watch_outlives_an_adoption(tmp_path: Path) -> None:
     def hashes(*more: str) -> set[int]:
         return {test_adoption.hash_of(member, *root, *more) for member in cluster}
 
-    def switch_one_by_one() -> None:
-        for member in cluster.members[:2]:
-            test_adoption.switch([member])
-            says(member, "found etcd's files")
+    def switch_all() -> None:
+        first, *others = cluster
+        test_adoption.switch([first])
+        says(first, "found etcd's files")
         status = json.loads(ok("endpoint", "status", "-w=json", *root, at=cluster[2].client_url))
-        test_adoption.switch([cluster[2]])
+        # An etcd that stayed without a leader would make the API server drop its cache.
+        test_adoption.kill(others)
+        test_adoption.switch(others)
         switched = time.monotonic()
         wait_until("all serve", lambda: all("build=" in each.log() for each in cluster), 300)
         size = status[0]["Status"]["dbSize"]
@@ -198,7 +200,7 @@ async def test_a_watch_outlives_an_adoption(tmp_path: Path) -> None:
         async with under_load(server):
             header = json.loads(ok("get", "a", "-w=json", *root, at=at))["header"]
             before = await asyncio.to_thread(hashes, f"--rev={header['revision']}")
-            await asyncio.to_thread(switch_one_by_one)
+            await asyncio.to_thread(switch_all)
         assert hashes(f"--rev={header['revision']}") == before
         latest = hashes()
         test_adoption.go_back(cluster, REFERENCE, *root)

@@ -34,7 +34,7 @@ N1, N2, N3 = REAL.members
 def heard_from(*states: Description) -> Heard:
     """n1 and n2 have said this, in that order."""
     reports = [Report(state, url(f"n{number}")) for number, state in enumerate(states, 1)]
-    return Heard(reports, inf)
+    return Heard(reports, inf, was_reached=True)
 
 
 def with_seat(seat: Member, index: int) -> Description:
@@ -528,13 +528,12 @@ def test_a_learner_with_a_more_recent_log_keeps_a_voter_from_being_forced() -> N
     assert (decision.reason, decision.seat) == (Reason.ETCD_NO_FORCE, learner)
 
 
-def test_a_member_with_etcds_files_must_be_reached_by_itself_or_a_peer() -> None:
+def test_a_member_with_etcds_files_waits_until_it_has_been_reached() -> None:
     flags, own = flags_of("n3", "all members"), etcd_files(N3, LOGS[2])
     peers = [waiting_with(etcd_files(each, LOGS[0])) for each in (N1, N2)]
     heard = heard_from(*peers)
-    assert decide(flags, own, heard).reason is Reason.ETCD_UNREACHABLE
-    dialed = heard._replace(reports=[*heard.reports, Report(peers[0])])
-    assert decide(flags, own, dialed).action is Action.ADOPT
+    assert decide(flags, own, heard).action is Action.ADOPT
+    assert decide(flags, own, heard._replace(was_reached=False)).reason is Reason.ETCD_UNREACHABLE
 
 
 @pytest.mark.parametrize(
