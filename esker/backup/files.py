@@ -41,7 +41,7 @@ _NAME = re.compile(
 class Auth(NamedTuple):
     """Identifies a state of the users and roles. Changes to them are not in a watch.
 
-    Enabling authentication does not raise the auth revision.
+    Enabling authentication does not raise the auth revision, but disabling it does.
     """
 
     revision: int = 0
@@ -83,6 +83,7 @@ class Changes(msgspec.Struct, kw_only=True):
     - `ttls`: the granted TTLs, in seconds, of leases that have got a key in this file or an earlier
       one; 0 if the lease had ended. `more_ttls`: others are still to be looked up.
     - `auth`: the state after these changes. Unless `auth_confirmed`, it is only the last known one.
+    - `auth_since`: before this revision, authentication may have been enabled unobserved.
     - `compacted`, `term`: the cluster's compaction revision and Raft term.
     - `anchor`: a digest of the changes of revision `last`, if known. It identifies the history.
     - `previous`, `snapshot`: the writer's previous change file and the newest snapshot, so that
@@ -97,6 +98,7 @@ class Changes(msgspec.Struct, kw_only=True):
     more_ttls: bool = False
     auth: Auth = Auth()
     auth_confirmed: bool = True
+    auth_since: int = 0
     compacted: int = 0
     term: int = 0
     anchor: bytes | None = None

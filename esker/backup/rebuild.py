@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import islice
 from typing import IO, BinaryIO, NamedTuple, TypeVar
 
 import msgspec
@@ -156,7 +155,7 @@ class Tail:
 
     def _note_auth(self, contents: Changes) -> None:
         # If authentication was disabled after `revision`, the secrets may have been deleted first.
-        if contents.auth.enabled or contents.last <= self.revision:
+        if contents.auth.enabled or max(contents.last, contents.auth_since) <= self.revision:
             self.auth = contents.auth
         self._is_auth_confirmed = contents.auth_confirmed
 
@@ -383,27 +382,37 @@ def last_confirmed(catalog: Catalog, point: Point) -> Point:
     """Return `point`, or else the last one before it whose users and roles are known.
 
     If the cluster or the backup dies during a round, the changes of that round are stored without
-    that knowledge.
+    that knowledge. It is also missing between two readings if authentication may have been disabled
+    in between (`Changes.auth_since`).
     """
 
-    def is_confirmed(file: File) -> bool:
+    def known_since(file: File) -> int | None:
         try:
             contents = unpack_changes(file, fetch_changes(catalog.destination, file))
         except BadBackupFile:
-            return file.after < point.revision  # Then the restore needs the file, and reports it.
-        return contents.auth_confirmed
+            # If the restore needs the file, it reports the damage.
+            return 0 if file.after < point.revision else None
+        return contents.auth_since if contents.auth_confirmed else None
 
     generation = point.generation
-    newest_first = sorted(generation.changes, key=lambda file: (file.last, file.time), reverse=True)
-    confirmed = [*generation.snapshots, *islice(filter(is_confirmed, newest_first), 1)]
-    return Point(generation, min(point.revision, max(file.last for file in confirmed)))
+    files = sorted(generation.changes, key=lambda file: (file.last, file.time))
+    for file in files:
+        if file.last >= point.revision and (since := known_since(file)) is not None:
+            if since <= point.revision:
+                return point
+            break
+    base = max(file.last for file in generation.snapshots if file.last <= point.revision)
+    for file in reversed([file for file in files if base < file.last < point.revision]):
+        if (since := known_since(file)) is not None and since <= file.last:
+            return Point(generation, file.last)
+    return Point(generation, base)
 
 
 def describe_unconfirmed(confirmed: Point, point: Point) -> str:
     """Say why `last_confirmed` has returned `confirmed` for `point`, and what to do."""
     return (
-        "the backup was interrupted before it could ask whether users or roles had changed after"
-        f" revision {confirmed.revision}. If they had not, add --old-auth to get revision"
+        "the backup could not see whether authentication was enabled or access was revoked after"
+        f" revision {confirmed.revision}. If neither happened, add --old-auth to get revision"
         f" {point.revision}"
     )
 

@@ -217,17 +217,17 @@ class Shipper:
     ) -> NoReturn:
         """Run one round after another."""
         auth, deadline = AuthReader(member), time.monotonic()
-        chain.pending.auth = auth.read()  # The first round may bring a whole outage's changes.
+        self._confirm_auth(member, chain, auth)  # The first round may bring a whole outage.
         while True:
             probed_at = time.time()
             try:
                 chain.pending.auth_confirmed = False
                 watch.receive(deadline, header.revision)
-                source.auth = _confirm_auth(chain.pending, auth)
+                source.auth = self._confirm_auth(member, chain, auth)
                 _look_up_leases(member, chain)
             except (KeyboardInterrupt, SystemExit):
                 with suppress(Error):  # The changes stay unconfirmed, which a restore reports.
-                    _confirm_auth(chain.pending, auth)
+                    self._confirm_auth(member, chain, auth)
                 raise
             finally:
                 current = self._seal(chain, header.revision, probed_at)
@@ -245,6 +245,18 @@ class Shipper:
                 raise WentBackwards(reason)
             if self._status.damaged == chain.generation:
                 raise HistoryBroken(f"{self._destination.url} has lost files of {chain.generation}")
+
+    def _confirm_auth(self, member: BlockingClient, chain: _Chain, reader: AuthReader) -> Auth:
+        """Ask after the changes have arrived, so that no secret is filed under an earlier state.
+
+        Nor may it be filed under a later one, from after it was deleted and authentication was
+        disabled. Any change that leaves it disabled could be that, and only the present is certain.
+        """
+        pending, auth = chain.pending, reader.read()
+        if chain.current_at and auth != pending.auth and not auth.enabled:
+            pending.auth_since = self._probe(member).revision
+        pending.auth, pending.auth_confirmed = auth, True
+        return auth
 
     def _end_generation(self, error: HistoryBroken) -> None:
         assert self._chain is not None
@@ -300,6 +312,7 @@ class Shipper:
             after=last.last,
             last=last.last,
             auth=last.auth,
+            auth_since=last.auth_since,
             term=last.term,
             anchor=last.anchor,
             previous=file.name,
@@ -308,7 +321,7 @@ class Shipper:
             generation.name,
             pending,
             current_at=generation.current_at,
-            sealed_auth=last.auth,
+            sealed_auth=last.auth if last.auth_confirmed else None,
             lost_lookups=last.more_ttls,
         )
 
@@ -485,13 +498,6 @@ class _Watch:
             pending.last, pending.anchor = revision, _anchor(changes)
             size += sum(len(change.key) + len(change.message) + 100 for change in changes)
         return size
-
-
-def _confirm_auth(pending: Changes, reader: AuthReader) -> Auth:
-    """Ask after the changes have arrived, so that no secret is filed under an earlier state."""
-    pending.auth = reader.read()
-    pending.auth_confirmed = True
-    return pending.auth
 
 
 def _change(revision: int, event: Event) -> Change:

@@ -521,6 +521,29 @@ def test_authentication_is_enabled_under_a_backup(
 
 
 @on_each_server
+def test_authentication_comes_and_goes_during_an_outage(
+    new_servers: NewServers, tmp_path: Path, server: Programs
+) -> None:
+    cluster = new_servers(server, 1).start()
+    at, root = all_of(cluster), "--user=root:secret"
+    for command in ("user add root:secret", "user grant-role root root", "put a 1"):
+        ok(*command.split(), at=at)
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(2)
+    ok("auth", "enable", at=at)
+    for command in ("put secret hunter2", "del secret", "auth disable"):
+        ok(*command.split(), root, at=at)
+    with new_backup(tmp_path, cluster):
+        ok("backup", "verify", backup.destination, at=at)
+    before, during, after = (
+        run("backup", "restore", backup.destination, str(tmp_path / f"{to}.db"), f"--to={to}")
+        for to in (2, 3, 4)
+    )
+    assert (before.code, during.code, after.code) == (0, 1, 0)
+    assert "add --old-auth to get revision 3" in during.err
+
+
+@on_each_server
 def test_users_are_followed_with_a_client_certificate(
     new_servers: NewServers, tmp_path: Path, server: Programs
 ) -> None:
@@ -587,7 +610,7 @@ def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: 
         time.sleep(1)  # Leave the CPU to the lookups.
         catalog = Catalog.read(backup.destination)
         write_snapshot(catalog, catalog.locate(None), str(file), bump=0, lease_ttl=1)
-        rows = (row for leaf in BboltFile(file.read_bytes()).leaves(b"lease") for row in leaf.rows)
+        rows = BboltFile(file.read_bytes()).rows(b"lease")
         return {reader(EtcdLease)(row).TTL for _, row in rows}
 
     with new_backup(tmp_path, cluster) as backup:

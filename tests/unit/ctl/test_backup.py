@@ -480,6 +480,31 @@ def test_changes_whose_users_are_unknown_are_left_out(backup: Backup, auth: Auth
     assert "add --old-auth to get revision 20" in verify(backup, capsys)[1]
 
 
+def test_disabling_authentication_opens_no_earlier_point(backup: Backup, capsys) -> None:
+    """The backup learns of it at revision 35, and needs several files to catch up."""
+    backup.auth = before = Auth(3, enabled=True)
+    backup.add_snapshot(1), backup.add_changes(1, 10)
+    backup.add_changes(10, 15, auth_confirmed=False)
+    backup.auth = after = Auth(4)
+    backup.add_changes(15, 20, auth_since=35), backup.add_changes(20, 30, auth_since=35)
+    assert auth_after_restore(backup) == before
+    assert "Restored revision 10 " in capsys.readouterr().out
+    backup.add_changes(30, 40, auth_since=35), backup.add_snapshot(40)
+    for revision in (11, 20, 25, 34):
+        assert auth_after_restore(backup, f"--to={revision}") is None
+        assert auth_after_restore(backup, f"--to={revision}", "--old-auth") == before
+    assert auth_after_restore(backup, "--to=35") is not None
+    assert auth_after_restore(backup) == after
+
+
+def test_a_later_snapshot_confirms_no_users(backup: Backup) -> None:
+    backup.add_snapshot(1), backup.add_changes(1, 10, auth_confirmed=False)
+    backup.auth = Auth(3, enabled=True)
+    backup.add_snapshot(10)
+    assert auth_after_restore(backup, "--to=9") is None
+    assert auth_after_restore(backup) == backup.auth
+
+
 def test_a_damaged_file_confirms_no_users(backup: Backup) -> None:
     backup.add_snapshot(1), backup.add_changes(1, 10, auth_confirmed=False)
     later = backup.add_changes(10, 20)
