@@ -25,7 +25,7 @@ demo: $(READY) ## start three members, write through one, read from another, and
 run: $(READY) ## run three members until Ctrl-C, with their data in data/
 	$(BIN)/esker local
 
-check: $(READY) ## format, lint, imports, types and the fast tests (about two minutes)
+check: $(READY) ## format, lint, imports, types and the fast tests (about four minutes)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/deno fmt --check
