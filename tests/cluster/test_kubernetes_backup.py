@@ -176,13 +176,11 @@ async def test_a_watch_outlives_an_adoption(tmp_path: Path) -> None:
         return {test_adoption.hash_of(member, *root, *more) for member in cluster}
 
     def switch_all() -> None:
-        first, *others = cluster
-        test_adoption.switch([first])
-        says(first, "found etcd's files")
         status = json.loads(ok("endpoint", "status", "-w=json", *root, at=cluster[2].client_url))
-        # An etcd that stayed without a leader would make the API server drop its cache.
-        test_adoption.kill(others)
-        test_adoption.switch(others)
+        for member in cluster[0], cluster[1]:
+            test_adoption.switch([member])
+            says(member, "waiting for the other members to switch from etcd")
+        test_adoption.switch([cluster[2]])
         switched = time.monotonic()
         wait_until("all serve", lambda: all("build=" in each.log() for each in cluster), 300)
         size = status[0]["Status"]["dbSize"]
@@ -196,7 +194,9 @@ async def test_a_watch_outlives_an_adoption(tmp_path: Path) -> None:
         for command in ("user add root --no-password", "auth enable"):
             ok(*command.split(), *root, at=at)
         urls = [each.client_url for each in cluster]
-        server = ApiServer(PROGRAM, tmp_path / "api", urls, *flags, "--etcd-prefix=/live")
+        # The API server would drop its cache while the last etcd has no leader, and respond 410.
+        options = "--etcd-prefix=/live", "--watch-cache=false"
+        server = ApiServer(PROGRAM, tmp_path / "api", urls, *flags, *options)
         async with under_load(server):
             header = json.loads(ok("get", "a", "-w=json", *root, at=at))["header"]
             before = await asyncio.to_thread(hashes, f"--rev={header['revision']}")
