@@ -10,13 +10,13 @@ from contextlib import closing, suppress
 from dataclasses import replace
 
 from esker.mvcc.errors import CorruptionError
-from esker.node.api.messages import Member
 from esker.node.apply.members import Members
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.member.build import Builder, Loaded
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory
+from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
 from esker.node.storage.adoption import Adoption
@@ -43,6 +43,14 @@ RECHECK_SECONDS = 2.0
 """The least time between two checks of damaged files. Slow checks get longer pauses."""
 SETTLE_SECONDS = 1.0
 """Files that have changed within this time may be a copy in progress."""
+
+
+def identity_in(decision: Decision) -> MemberIdentity:
+    """Who a member is that takes the decision's seat with an empty log."""
+    assert decision.cluster is not None and decision.seat is not None
+    state = decision.cluster.state
+    peers = [(member.ID, member.peerURLs) for member in state.members]
+    return MemberIdentity(decision.seat.ID, state.cluster, state.token, peers, state.source)
 
 
 class DataDirectory:
@@ -216,21 +224,23 @@ class DataDirectory:
         assert loaded is not None, "only intact files are opened"
         return loaded
 
-    async def adopt(self, joining: MemberIdentity | None, members: list[Member], term: int) -> None:
+    async def adopt(self, decision: Decision) -> None:
         """Prepare a replacement for etcd's files or, if that is done, put it in their place.
 
         Decide again in between. A conversion can take minutes, during which the operator may have
-        gone back to etcd on the other members. `members` are those of the cluster to join.
+        gone back to etcd on the other members.
         """
         assert self._etcd is not None, "only etcd's files are adopted"
+        cluster, term = decision.cluster, decision.floor.term + 1
+        joining = identity_in(decision) if cluster else None
         if self._prepared == (joining, term):
             self._adoption.commit()
             await self.examine()
             return
-        if joining is None:
-            await self._convert(self._etcd, term)
+        if cluster and joining:
+            self._adoption.prepare_join(self._etcd, joining, cluster.state.members)
         else:
-            self._adoption.prepare_join(self._etcd, joining, members)
+            await self._convert(self._etcd, term)
         self._prepared = joining, term
 
     async def _convert(self, etcd: EtcdDirectory, term: int) -> None:

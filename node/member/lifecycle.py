@@ -18,7 +18,7 @@ from functools import partial
 from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
 from esker.node.member.build import Builder
-from esker.node.member.data_directory import DataDirectory
+from esker.node.member.data_directory import DataDirectory, identity_in
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory, Restart, Shutdown
@@ -75,14 +75,6 @@ async def run_member(
             await life.after_removal(member)
     finally:
         await life.end()
-
-
-def _identity_in(decision: Decision) -> MemberIdentity:
-    """Who a member is that takes the decision's seat with an empty log."""
-    assert decision.cluster is not None and decision.seat is not None
-    state = decision.cluster.state
-    peers = [(member.ID, member.peerURLs) for member in state.members]
-    return MemberIdentity(decision.seat.ID, state.cluster, state.token, peers, state.source)
 
 
 class _Lifecycle:
@@ -168,9 +160,7 @@ class _Lifecycle:
 
     async def _adopt(self, decision: Decision) -> None:
         """Take the next step. Keep reporting meanwhile, so that probes get a response."""
-        joining = _identity_in(decision) if decision.cluster else None
-        members = decision.cluster.state.members if decision.cluster else []
-        step = asyncio.create_task(self._files.adopt(joining, members, decision.floor.term + 1))
+        step = asyncio.create_task(self._files.adopt(decision))
         try:
             while not step.done():
                 await self._waiting.report("the conversion of etcd's data", "")
@@ -188,7 +178,7 @@ class _Lifecycle:
 
     def _prepare_join(self, decision: Decision) -> MemberIdentity:
         assert decision.cluster is not None
-        files, own = self._files, _identity_in(decision)
+        files, own = self._files, identity_in(decision)
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
         log.info(
