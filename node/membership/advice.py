@@ -79,10 +79,12 @@ _ADVICE = {
         "its files from etcd",
     ),
     Reason.ETCD_TWIN: Advice(
-        "This address belongs to a cluster that is leaving etcd, but {data_dir} was empty, and has"
-        " been a cluster of its own since. This member stays down, and keeps any writes that it has"
-        " taken. Check --data-dir, and that its volume is mounted. If etcd's files are lost, run"
-        " {move}, and replace this member under etcd before you switch." + _KEEP
+        "An etcd cluster has a member at this address, but {data_dir} was empty, and has been a"
+        " cluster of its own since. This member stays down, and keeps any writes that it has taken."
+        " Check --data-dir, and that its volume is mounted. If etcd's files are lost, run {move},"
+        " and replace this member under etcd before you switch. To keep this directory instead, as"
+        " a separate cluster, remove this address from the other one's members, or stop that one"
+        " for good. Then run `{forget}`, and start this member"
     ),
     Reason.ETCD_UNREACHABLE: Advice(
         "{data_dir} has etcd's files of {seat}, but this process cannot be reached at that URL."

@@ -617,10 +617,16 @@ def _gives_way(flags: Flags, directory: Directory, other: Cluster) -> bool:
 
 
 def _gives_way_to_etcd(flags: Flags, directory: Directory, theirs: Description) -> bool:
-    """The same question, if the other member is waiting with etcd's files."""
+    """The same question, if the other member runs etcd or is waiting with etcd's files.
+
+    Had it made contact earlier, this cluster would not have been founded. An only member asked
+    nobody, so neither its ID nor the writes that it has taken since show that it is wanted.
+    """
     files = directory.state
     if theirs.etcd is None or Cluster(files).get(theirs.member) or _is_deliberate(flags, directory):
         return False
+    if len(files.members) == 1:
+        return True
     is_ahead = theirs.etcd.last_index > files.index or theirs.etcd.revision > files.revision
     return is_ahead and (theirs.cluster == files.cluster or files.revision == 1)
 

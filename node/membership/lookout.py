@@ -18,7 +18,7 @@ from math import inf
 
 from esker.node.membership.decision import Decision, Reason, decide, former_peers, sibling_urls
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard, Report, Urls
-from esker.node.membership.peers import Description, Peers, describe, read_description
+from esker.node.membership.peers import Description, Peers, describe, read_told
 from esker.node.membership.repair import Repairs
 from esker.node.membership.survey import ask
 from esker.node.runtime.feature import Feature
@@ -68,7 +68,7 @@ class Lookout(Feature):
         own = directory().state
         self.is_repair = any(own.member in report.state.repaired for report in reports)
         self._note_auth(own, reports)
-        peers.told_observers.append(lambda data: self._judge([Report(read_description(data))]))
+        peers.told_observers.append(lambda data: self._judge([Report(read_told(data))]))
 
     def lacks_users(self) -> bool:
         """Whether a peer has applied an entry that enables authentication, and this member not."""

@@ -12,6 +12,7 @@ conflicts with a quorum stops.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Annotated
 
@@ -27,6 +28,10 @@ from esker.node.storage.bootstrap import MemberIdentity
 from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.errors import Diverged
 from esker.raft.core.types import NONE, Position
+from esker.raft.net.handshake import ETCD_GREETING
+
+RUNS_ETCD = EtcdProgress(*[2**63 - 1] * 5)
+"""A running etcd does not say how far it has come, so it may be ahead of anyone."""
 
 
 class Description(msgspec.Struct):
@@ -138,6 +143,21 @@ def read_description(data: bytes) -> Description:
     except ApplyError as error:
         raise ValueError(f"sent a description with invalid peer URLs: {error!r}") from error
     return description
+
+
+def read_told(data: bytes) -> Description:
+    """Like `read_description`, but also accepts the request with which etcd opens a stream."""
+    if not data.startswith(ETCD_GREETING):
+        return read_description(data)
+    cluster, member = _id_header(data, b"X-Etcd-Cluster-ID"), _id_header(data, b"X-Server-From")
+    return Description(0, [], cluster=cluster, member=member, is_damaged=True, etcd=RUNS_ETCD)
+
+
+def _id_header(request: bytes, name: bytes) -> int:
+    found = re.search(rb"\r\n%b: ([0-9a-f]{1,16})\r\n" % name, request, re.IGNORECASE)
+    if found is None:
+        raise ValueError(f"sent an HTTP request without {name.decode()}")
+    return int(found[1], 16)
 
 
 class Peers:

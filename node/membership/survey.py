@@ -5,14 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from math import inf
 
 import msgspec
 
 from esker.node.membership.decision import Action, Decision, Reason, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report, Urls
-from esker.node.membership.peers import Description, describe, read_description
-from esker.raft.net.discovery import ETCD_GREETING, Discovery
+from esker.node.membership.peers import (
+    RUNS_ETCD,
+    Description,
+    describe,
+    read_description,
+    read_told,
+)
+from esker.raft.net.discovery import Discovery
 
 TOLD_SECONDS = 1.5
 """How long a description counts that a peer has sent on its own. Peers repeat it every 0.5 s."""
@@ -87,7 +92,6 @@ class Survey:
         self._told: dict[tuple[int, int], tuple[Description, float]] = {}
         self._processes: dict[str, int] = {}
         self._etcd_peers: Urls = frozenset()
-        self._etcd_dialed_at = -inf
         self.withdraw()
 
     @asynccontextmanager
@@ -118,10 +122,7 @@ class Survey:
         self._began = self._now()
 
     def _hear(self, data: bytes) -> None:
-        if data == ETCD_GREETING:
-            self._etcd_dialed_at = self._now()
-            return
-        state = read_description(data)
+        state = read_told(data)
         self._told[state.cluster, state.member] = state, self._now()
         if len(self._told) > _TOLD_MAX:
             del self._told[next(iter(self._told))]
@@ -135,15 +136,14 @@ class Survey:
         now = self._now()
         reports += [Report(state) for state, at in self._told.values() if now < at + TOLD_SECONDS]
         await self._add_aliases(reports)
-        is_dialed = now < self._etcd_dialed_at + TOLD_SECONDS
-        is_claimed = is_dialed or any(report.state.etcd for report in reports)
+        is_claimed = any(report.state.etcd for report in reports)
         is_reached = any(not r.url or r.state.process == self._heard.process for r in reports)
         self._heard = self._heard._replace(
             reports=reports,
             seconds=now - self._began,
-            is_dialed_by_etcd=is_dialed,
+            is_dialed_by_etcd=any(report.state.etcd == RUNS_ETCD for report in reports),
             is_claimed_by_etcd=is_claimed or self._heard.is_claimed_by_etcd,
-            was_reached=is_reached or is_dialed or self._heard.was_reached,
+            was_reached=is_reached or self._heard.was_reached,
         )
         return self._heard
 

@@ -10,6 +10,7 @@ from typing import Any
 from esker.raft.net.dialing import HANDSHAKE_SECONDS, tune_socket
 from esker.raft.net.handshake import (
     CONFIRMED,
+    ETCD_GREETING,
     HELLO_BYTES,
     OLD_RESPONSE,
     Hello,
@@ -153,6 +154,9 @@ class IncomingHandshake(asyncio.Protocol):
             self.reject(str(error))
 
     def _read_hello(self) -> None:
+        if self._received.startswith(ETCD_GREETING):
+            self._acceptor.identity.membership.told(self._received)
+            raise NotAPeer("runs etcd, and has a member at this address")
         hello = read_hello(self._received)
         if hello is None:
             return

@@ -18,6 +18,7 @@ from typing import Any
 from esker.raft.net.dialing import HANDSHAKE_SECONDS, HandshakeRejected, greet
 from esker.raft.net.handshake import (
     CHALLENGE_BYTES,
+    ETCD_GREETING,
     HELLO_BYTES,
     VERSION,
     Confirmation,
@@ -31,8 +32,6 @@ from esker.raft.net.handshake import (
 from esker.raft.net.sockets import PeerUrl, Sockets, listen
 
 TIMEOUT_SECONDS = 1.0
-ETCD_GREETING = b"GET /raft/"
-"""How etcd begins a connection to a peer. It tries that ten times per second."""
 
 
 class Discovery:
@@ -71,7 +70,7 @@ class Discovery:
     ) -> AsyncIterator[None]:
         """Listen at `urls`, and reply with `description()`. `told` gets the description that the
         other side sends in return, and may reject it with ValueError. If the other side is etcd,
-        it gets ETCD_GREETING.
+        it gets the HTTP request.
 
         Raises OSError if a port is in use.
         """
@@ -100,6 +99,8 @@ class _Answer(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self._received += data
         try:
+            if self._received.startswith(ETCD_GREETING):
+                self._told(self._received)
             if not self._challenge and (hello := read_hello(self._received)):
                 self._reply(hello)
             elif self._challenge and (found := read_confirmation(self._received[HELLO_BYTES:])):
@@ -107,8 +108,6 @@ class _Answer(asyncio.Protocol):
                     self._told(found[0].description)
                 self._transport.abort()
         except ValueError:  # It is not a peer.
-            if self._received.startswith(ETCD_GREETING):
-                self._told(ETCD_GREETING)
             self._transport.abort()
 
     def _reply(self, hello: Hello) -> None:

@@ -35,6 +35,8 @@ from typing import NamedTuple
 from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION
 from esker.raft.net.transport import Membership
 
+ETCD_GREETING = b"GET /raft/stream/"
+"""How etcd begins a stream to a peer. It tries that ten times per second."""
 MAGIC = b"ESKR"
 VERSION = 2
 """The handshake's layout. Members reject any other, so a change would prevent rolling upgrades."""

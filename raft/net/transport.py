@@ -125,7 +125,7 @@ class Membership(Protocol):
     def told(self, description: bytes) -> None:
         """Take in a description from a process that wants no stream, and may belong to any cluster.
 
-        Raises ValueError if it is malformed.
+        For etcd, its HTTP request stands in. Raises ValueError if it is malformed.
         """
 
     def was_removed(self) -> None:

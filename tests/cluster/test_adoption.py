@@ -277,18 +277,44 @@ def test_a_late_volume_founds_no_second_cluster(new_cluster: NewCluster, etcd: P
     assert has_color(cluster)
 
 
-@pytest.mark.parametrize("is_wanted", [False, True])
-def test_a_cluster_that_a_late_volume_has_founded_stops(
-    new_cluster: NewCluster, is_wanted: bool
-) -> None:
-    """Its flags list no peers, and those were all down when it started."""
-    first, *others = cluster = started(new_cluster(), ANY_ETCD)
+def found_without_the_volume(cluster: Cluster) -> Path:
+    """Switch the first member while its peers are down, with flags that list none of them."""
+    first = cluster[0]
     first.client.put(b"color", b"red")
     kill(cluster)
     volume = first.data_dir.rename(first.directory / "volume")
     first.flags["initial-cluster"] = initial_cluster([first])
     switch([first])
     first.wait_healthy()
+    first.client.put(b"color", b"blue")
+    return volume
+
+
+@on_each_etcd
+def test_a_cluster_that_a_late_volume_has_founded_stops_for_etcd(
+    new_cluster: NewCluster, etcd: Programs
+) -> None:
+    first, *others = cluster = started(new_cluster(), etcd)
+    seat = f"{first.id:x}"
+    found_without_the_volume(cluster)
+    for member in others:
+        member.start()
+    advice = says(first, "is mounted")
+    assert first.wait_exit() == 1
+    wait_until("removal", lambda: not run("member", "remove", seat, at=others[0].client_url).code)
+    wait_until("both know", lambda: all(len(each.client.members()) == 2 for each in others))
+    follow(advice, "rm")
+    first.start()
+    first.wait_healthy()
+    assert served(first.client)[b"color"].value == b"blue"
+
+
+@pytest.mark.parametrize("is_wanted", [False, True])
+def test_a_cluster_that_a_late_volume_has_founded_stops(
+    new_cluster: NewCluster, is_wanted: bool
+) -> None:
+    first, *others = cluster = started(new_cluster(), ANY_ETCD)
+    volume = found_without_the_volume(cluster)
     switch(others)
     advice = says(first, "is mounted")
     assert first.wait_exit() == 1

@@ -20,7 +20,7 @@ from esker.node.config.load import load
 from esker.node.membership.advice import advise
 from esker.node.membership.decision import Action, Decision, Reason, decide, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
-from esker.node.membership.peers import Description, read_description
+from esker.node.membership.peers import RUNS_ETCD, Description, read_description
 from esker.node.membership.survey import announcement
 from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.types import Position
@@ -544,14 +544,17 @@ def test_a_member_with_etcds_files_waits_until_it_has_been_reached() -> None:
         pytest.param({"revision": 1}, {"cluster": 5}, True, id="other ID, unused"),
         pytest.param({}, {"cluster": 5}, False, id="other ID, in use"),
         pytest.param({"index": 99, "revision": 99}, {}, False, id="older files"),
-        pytest.param({"adopted": (1, 1)}, {}, False, id="adopted by force"),
+        pytest.param({"index": 99, "revision": 99}, {"etcd": RUNS_ETCD}, True, id="etcd runs"),
+        pytest.param({"members": [N1, N2]}, {"etcd": RUNS_ETCD}, False, id="a known member"),
+        pytest.param({"members": [N1], "revision": 99}, {"cluster": 5}, True, id="alone, in use"),
+        pytest.param({"members": [N1], "adopted": (1, 1)}, {}, False, id="adopted by force"),
     ],
 )
 def test_which_clusters_stop_for_an_unknown_member_with_etcds_files(
     own: dict[str, Any], theirs: dict[str, Any], stops: bool
 ) -> None:
     flags = flags_of("n1", "only itself")._replace(cluster_id=REAL.cluster)
-    files = replace(REAL, members=[N1], **{"index": 5, "revision": 2} | own)
+    files = replace(REAL, **{"members": [N1, N3], "index": 5, "revision": 2} | own)
     told = Report(replace(waiting_with(etcd_files(N2, LOGS[2])), **theirs))
     decision = decide(flags, Directory(Condition.INTACT, files), Heard([told], inf))
     assert decision.action is (Action.EXIT if stops else Action.OPEN)

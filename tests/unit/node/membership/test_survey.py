@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing, suppress
 
 import pytest
 from msgspec.structs import replace
@@ -39,3 +40,23 @@ async def test_what_a_process_has_told_ends_when_another_takes_its_address(
             await asyncio.sleep(0.01)
         peer = replace(peer, cluster=7, process=2)
         assert await heard() == [2]
+
+
+@pytest.mark.parametrize("headers", [b"X-Etcd-Cluster-Id: c1\r\nX-Server-From: 2a\r\n", b""])
+async def test_etcd_is_known_by_its_headers_and_remembered(
+    headers: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A browser or a scanner may request the same path."""
+    flags, discovery, port = flags_of("n1", "only itself"), Discovery(PlainSockets()), free_port()
+    survey = Survey(flags, discovery, lambda *_: False, process=9, new_id=0, former=None)
+    async with survey.listening([f"http://127.0.0.1:{port}"]):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(writer), suppress(ConnectionResetError):
+            writer.write(b"GET /raft/stream/message/2a HTTP/1.1\r\n%b\r\n" % headers)
+            await reader.read()
+    monkeypatch.setattr("esker.node.membership.survey.TOLD_SECONDS", 600)
+    assert (await survey.ask(Directory(Condition.EMPTY))).is_dialed_by_etcd == bool(headers)
+    monkeypatch.setattr("esker.node.membership.survey.TOLD_SECONDS", 0)
+    later = await survey.ask(Directory(Condition.EMPTY))
+    assert not later.is_dialed_by_etcd
+    assert later.was_reached == later.is_claimed_by_etcd == bool(headers)
