@@ -620,13 +620,15 @@ def _gives_way_to_etcd(flags: Flags, directory: Directory, theirs: Description) 
     """The same question, if the other member runs etcd or is waiting with etcd's files.
 
     Had it made contact earlier, this cluster would not have been founded. An only member asked
-    nobody, so neither its ID nor the writes that it has taken since show that it is wanted.
+    nobody, so neither its ID nor any later writes or flags show that it is wanted.
     """
     files = directory.state
-    if theirs.etcd is None or Cluster(files).get(theirs.member) or _is_deliberate(flags, directory):
+    if theirs.etcd is None or Cluster(files).get(theirs.member):
         return False
     if len(files.members) == 1:
-        return True
+        return not (files.source or directory.removed or files.adopted)
+    if _is_deliberate(flags, directory):
+        return False
     is_ahead = theirs.etcd.last_index > files.index or theirs.etcd.revision > files.revision
     return is_ahead and (theirs.cluster == files.cluster or files.revision == 1)
 

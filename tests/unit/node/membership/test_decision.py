@@ -547,6 +547,8 @@ def test_a_member_with_etcds_files_waits_until_it_has_been_reached() -> None:
         pytest.param({"index": 99, "revision": 99}, {"etcd": RUNS_ETCD}, True, id="etcd runs"),
         pytest.param({"members": [N1, N2]}, {"etcd": RUNS_ETCD}, False, id="a known member"),
         pytest.param({"members": [N1], "revision": 99}, {"cluster": 5}, True, id="alone, in use"),
+        pytest.param({"members": [N1], "cluster": 6}, {}, True, id="alone, with corrected flags"),
+        pytest.param({"members": [N1], "source": "a.db"}, {}, False, id="restored"),
         pytest.param({"members": [N1], "adopted": (1, 1)}, {}, False, id="adopted by force"),
     ],
 )
