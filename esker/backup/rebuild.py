@@ -128,6 +128,10 @@ class Tail:
                 else:
                     attached.pop(change.key, None)
             self._stored.append((file, self._spool.write(data)))
+        if not self._is_auth_confirmed:  # A later file may know, or one from another process.
+            found = _confirmation(destination, generation, self.revision)
+            if found and not self.auth.covers(found.auth):
+                self._note_auth(found)
         has_more = bool(files) and contents.more_ttls
         unknown = set(attached.values()) - ttls.keys() if has_more else set()
         later = [
@@ -141,23 +145,23 @@ class Tail:
     def _look_ahead(
         self, destination: Destination, files: Sequence[File], unknown: set[int]
     ) -> dict[int, int]:
-        """Confirm `auth` from later files, and return the TTLs that they have for `unknown`."""
+        """Return the TTLs that later files have for `unknown`."""
         found: dict[int, int] = {}
         for file in files:
-            if len(found) == len(unknown) and self._is_auth_confirmed:
+            if len(found) == len(unknown):
                 break
             with suppress(BadBackupFile):  # The point does not depend on this file.
                 contents = unpack_changes(file, fetch_changes(destination, file))
                 found = {k: ttl for k, ttl in contents.ttls.items() if k in unknown} | found
-                if not self._is_auth_confirmed:
-                    self._note_auth(contents)
         return found
 
     def _note_auth(self, contents: Changes) -> None:
+        auth = contents.auth
+        self._is_auth_confirmed = _confirms(contents, self.revision)
         # If authentication was disabled after `revision`, the secrets may have been deleted first.
-        if contents.auth.enabled or max(contents.last, contents.auth_since) <= self.revision:
-            self.auth = contents.auth
-        self._is_auth_confirmed = contents.auth_confirmed
+        applies = self._is_auth_confirmed and (auth.enabled or contents.last <= self.revision)
+        if applies or (auth.enabled and not self.auth.covers(auth)):
+            self.auth = auth
 
     def rows(self) -> Iterator[tuple[bytes, bytes, bytes]]:
         """Yield (row key, key, message) as in etcd's `key` bucket."""
@@ -385,27 +389,42 @@ def last_confirmed(catalog: Catalog, point: Point) -> Point:
     that knowledge. It is also missing between two readings if authentication may have been disabled
     in between (`Changes.auth_since`).
     """
-
-    def known_since(file: File) -> int | None:
-        try:
-            contents = unpack_changes(file, fetch_changes(catalog.destination, file))
-        except BadBackupFile:
-            # If the restore needs the file, it reports the damage.
-            return 0 if file.after < point.revision else None
-        return contents.auth_since if contents.auth_confirmed else None
-
-    generation = point.generation
-    files = sorted(generation.changes, key=lambda file: (file.last, file.time))
-    for file in files:
-        if file.last >= point.revision and (since := known_since(file)) is not None:
-            if since <= point.revision:
-                return point
-            break
+    destination, generation = catalog.destination, point.generation
+    if _confirmation(destination, generation, point.revision):
+        return point
     base = max(file.last for file in generation.snapshots if file.last <= point.revision)
-    for file in reversed([file for file in files if base < file.last < point.revision]):
-        if (since := known_since(file)) is not None and since <= file.last:
-            return Point(generation, file.last)
+    files = [
+        file for file in generation.changes if base < file.last and file.after < point.revision
+    ]
+    for file in sorted(files, key=lambda file: (file.last, file.time), reverse=True):
+        try:
+            contents = unpack_changes(file, fetch_changes(destination, file))
+        except BadBackupFile as error:
+            rest = generation.without([file.name])
+            if not rest.plan(point.revision):
+                raise catalog.unrestorable(Point(rest, point.revision), str(error)) from error
+        else:
+            if file.last < point.revision and _confirms(contents, file.last):
+                # A restore of that point may go by another process's file.
+                return last_confirmed(catalog, Point(generation, file.last))
     return Point(generation, base)
+
+
+def _confirmation(
+    destination: Destination, generation: Generation, revision: int
+) -> Changes | None:
+    """Return the first intact file with a reading of `auth` after `revision`, if it holds there."""
+    files = [file for file in generation.changes if file.last >= revision]
+    for file in sorted(files, key=lambda file: (file.last, file.time)):
+        with suppress(BadBackupFile):
+            contents = unpack_changes(file, fetch_changes(destination, file))
+            if contents.auth_confirmed:
+                return contents if _confirms(contents, revision) else None
+    return None
+
+
+def _confirms(contents: Changes, revision: int) -> bool:
+    return contents.auth_confirmed and contents.auth_since <= revision
 
 
 def describe_unconfirmed(confirmed: Point, point: Point) -> str:

@@ -52,7 +52,10 @@ def replay_tail(
             if member.contradicts(position, message):
                 raise BackupError(f"{data_dir} was not restored from {generation.name}")
         auth = Auth.stored_in(member.auth)
-        if tail.auth.enabled and not auth.covers(tail.auth) and not old_auth:
+        # A snapshot of the very point may know of users that no change file does.
+        snapshots = sorted(file for file in generation.snapshots if file.last == point.revision)
+        wanted = [tail.auth, *(file.auth for file in snapshots[-1:])]
+        if any(each.enabled and not auth.covers(each) for each in wanted) and not old_auth:
             raise stale_auth(auth, f"the point from which {data_dir} was restored")
         tail.after = revision
         leases, guessed = tail.lease_rows(member.leases, lease_ttl)

@@ -217,7 +217,10 @@ class Shipper:
     ) -> NoReturn:
         """Run one round after another."""
         auth, deadline = AuthReader(member), time.monotonic()
-        self._confirm_auth(member, chain, auth)  # The first round may bring a whole outage.
+        # The first round may bring a whole outage's changes.
+        if self._confirm_auth(member, chain, auth) == Auth() and chain.current_at:
+            # Without an auth revision, as on some setups of etcd 3.4, anything may have happened.
+            chain.pending.auth_since = self._probe(member).revision
         while True:
             probed_at = time.time()
             try:

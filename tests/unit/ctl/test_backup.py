@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import shlex
 import tempfile
 import time
@@ -495,6 +496,56 @@ def test_disabling_authentication_opens_no_earlier_point(backup: Backup, capsys)
         assert auth_after_restore(backup, f"--to={revision}", "--old-auth") == before
     assert auth_after_restore(backup, "--to=35") is not None
     assert auth_after_restore(backup) == after
+
+
+@pytest.mark.parametrize("fields", [{"auth_since": 40}, {"auth_confirmed": False}])
+def test_what_only_one_of_two_processes_saw_counts(backup: Backup, fields: dict[str, Any]) -> None:
+    backup.add_snapshot(1), backup.add_changes(1, 10), backup.add_changes(1, 30, delay=9, **fields)
+    backup.auth = Auth(3, enabled=True)
+    backup.add_changes(10, 20), backup.add_changes(20, 30), backup.add_changes(30, 30)
+    for revision in (15, 20, 30):
+        assert auth_after_restore(backup, f"--to={revision}") is None
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_restore_is_open_only_if_the_cluster_was(backup: Backup, seed: int) -> None:
+    """Authentication comes and goes while two processes take turns, and some rounds are cut off."""
+    chance, auth, revision, was_open = random.Random(seed), Auth(), 1, {1}
+    processes = [Changes(after=1, last=1), Changes(after=1, last=1)]
+    backup.add_snapshot(1)
+    for step in range(60):
+        action = chance.choice(["write", "write", "toggle", "ship", "ship"])
+        if action == "write":
+            revision += 1
+        elif action == "toggle":
+            auth = Auth(auth.revision + auth.enabled, not auth.enabled)
+        else:
+            own, is_confirmed = chance.choice(processes), chance.random() < 0.7
+            own.after, own.last = own.last, chance.randint(own.last, revision)
+            if is_confirmed and auth != own.auth:
+                own.auth, own.auth_since = auth, own.auth_since if auth.enabled else revision
+            backup.auth = own.auth
+            fields: dict[str, Any] = {"auth_confirmed": is_confirmed, "auth_since": own.auth_since}
+            backup.add_changes(own.after, own.last, delay=step, **fields)
+        if not auth.enabled:
+            was_open.add(revision)
+        if chance.random() < 0.05:
+            backup.auth = auth
+            backup.add_snapshot(revision)
+    restored = {each: auth_after_restore(backup, f"--to={each}") for each in range(1, revision + 1)}
+    assert any(restored.values())
+    assert {each for each, found in restored.items() if found and not found.enabled} <= was_open
+
+
+def test_a_replay_heeds_the_users_of_a_snapshot(backup: Backup, tmp_path: Path, capsys) -> None:
+    backup.add_snapshot(2)
+    data_dir = f"--data-dir={tmp_path / 'member'}"
+    assert run(["snapshot", "restore", str(restore(backup)[1]), data_dir]) == 0
+    backup.add_changes(2, 10, auth_confirmed=False)
+    backup.auth = Auth(3, enabled=True)
+    backup.add_snapshot(10)
+    assert run(["backup", "replay", str(backup.path), data_dir, "--to=10"]) == 1
+    assert "anyone could read the data" in capsys.readouterr().err
 
 
 def test_a_later_snapshot_confirms_no_users(backup: Backup) -> None:
