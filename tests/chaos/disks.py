@@ -5,6 +5,9 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+from esker.mvcc.backend import KEY
+from esker.mvcc.lmdb.files import read_file, write_file
+
 TAIL_BYTES = 8
 """Shorter than a record header, so these bytes always belong to the last record."""
 
@@ -58,3 +61,17 @@ def database(data_dir: Path) -> Path:
     """The database file of the current generation."""
     backend = data_dir / "member" / "backend"
     return backend / (backend / "CURRENT").read_text().strip() / "data.mdb"
+
+
+def alter_a_value(data_dir: Path) -> None:
+    """Alter the latest put whose value ends in `value`.
+
+    The checksums are valid, as after a bug, but the row differs from the other members'.
+    """
+    data = str(database(data_dir))
+    with read_file(data) as file:
+        tables = {name: dict(file.rows(name)) for name in file.tables}
+    key = max(key for key, row in tables[KEY].items() if row.endswith(b"value"))
+    tables[KEY][key] = tables[KEY][key][:-5] + b"VALUE"
+    Path(data).unlink()
+    write_file(data, 0, list(tables), lambda name: tables[name].items())

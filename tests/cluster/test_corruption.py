@@ -3,31 +3,14 @@
 from __future__ import annotations
 
 import time
-from pathlib import Path
 
 import pytest
 
-from esker.mvcc.backend import KEY
-from esker.mvcc.lmdb.files import read_file, write_file
-from tests.chaos import disks
+from tests.chaos.disks import alter_a_value
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.storage_faults import fatal_error
-
-
-def corrupt(member: Member) -> None:
-    """Alter the latest put in a stopped member's database.
-
-    The checksums are valid, as after a bug, but the row differs from the other members'.
-    """
-    data = str(disks.database(member.data_dir))
-    with read_file(data) as file:
-        tables = {name: dict(file.rows(name)) for name in file.tables}
-    key = max(key for key, row in tables[KEY].items() if row.endswith(b"value"))
-    tables[KEY][key] = tables[KEY][key][:-5] + b"VALUE"
-    Path(data).unlink()
-    write_file(data, 0, list(tables), lambda name: tables[name].items())
 
 
 def loaded(cluster: Cluster) -> Cluster:
@@ -54,7 +37,7 @@ def damage(cluster: Cluster, member: Member) -> int:
     """Change a stopped member's database, and start the member again. Returns its id."""
     number = member.id
     assert member.stop() == 0
-    corrupt(member)
+    alter_a_value(member.data_dir)
     member.start()
     wait_until("it serves", lambda: bool(member.client.status()))
     return number
@@ -155,6 +138,6 @@ def test_a_member_that_diverges_at_startup_does_not_serve(new_cluster: NewCluste
     bad.wait_healthy()
     assert "initial corruption check passed" in bad.log()
     assert bad.stop() == 0
-    corrupt(bad)
+    alter_a_value(bad.data_dir)
     assert "this member's data at revision" in fatal_error(bad)
     assert cluster.wait_leader().client.put(b"the others", b"continue")

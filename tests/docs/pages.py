@@ -8,6 +8,7 @@ block:
     <!-- before: touch backup.db -->    a command that the page needs but does not show
     <!-- stays -->                      the next block's command keeps running until the page ends
     <!-- run by: tests/x.py -->         another test runs the next block
+    <!-- scenario: quorum loss -->      what follows is a test of its own, in an empty directory
 
 A block with a title, such as `title="try.py"`, is a file that the reader writes.
 """
@@ -24,7 +25,7 @@ PAGES = sorted((ROOT / "docs").rglob("*.md"))
 LANGUAGES = ("console", "sh")
 
 FENCE = re.compile(r'^(?P<indent> *)```(?P<language>\w*)(?: title="(?P<title>[^"]+)")?')
-COMMENT = re.compile(r"<!-- (?P<kind>cluster|before|stays|run by)(?:: (?P<text>.+?))? -->")
+COMMENT = re.compile(r"<!-- (?P<kind>cluster|before|stays|run by|scenario)(?:: (?P<text>.+?))? -->")
 
 
 class Step(NamedTuple):
@@ -62,6 +63,19 @@ def steps(page: Path, test: str = "") -> Iterator[Step]:
                 yield from first
                 yield last._replace(kind="stays") if stays else last
             stays, runner = False, ""
+
+
+def scenarios(page: Path) -> dict[str, list[Step]]:
+    """Return a page's steps by scenario. Those before the first scenario have the page's name."""
+    name = page.stem
+    found: dict[str, list[Step]] = {}
+    for step in steps(page):
+        if step.kind == "scenario":
+            name = "-".join([page.stem, *step.text.split()])
+            assert name not in found, f"{page.name}:{step.line}: {name} is used twice"
+        else:
+            found.setdefault(name, []).append(step)
+    return found
 
 
 def rest_of_block(lines: Iterator[tuple[int, str]]) -> Iterator[str]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
@@ -17,7 +18,7 @@ from typing import Self
 from esker.testing import Cluster
 from tests.cluster.etcd_programs import ANY_ETCD
 from tests.cluster.harness import free_port
-from tests.docs.pages import ROOT, Step, pattern, steps
+from tests.docs.pages import ROOT, Step, pattern
 from tests.docs.terminal import FAILED, Terminal
 
 ADDRESS = re.compile(r"\b(?:127\.0\.0\.1|localhost|10\.0\.0\.\d+):\d{4,5}\b")
@@ -50,6 +51,30 @@ exec "$PYTHON" -P -m esker "$@"
     "eskerctl": 'exec "$PYTHON" -P -m esker.ctl "$@"\n',
     "python": 'exec "$PYTHON" "$@"\n',
     "pytest": 'exec "$PYTHON" -m pytest "$@"\n',
+    # The rest provoke incidents in `before` comments. This starts n1, n2 or n3, with more flags.
+    "start-member": """
+name=$1; shift
+case $name in
+  n1) client=127.0.0.1:2379 peer=127.0.0.1:2380 ;;
+  n2) client=127.0.0.1:22379 peer=127.0.0.1:22380 ;;
+  n3) client=127.0.0.1:32379 peer=127.0.0.1:32380 ;;
+esac
+CLIENT=$client PEER=$peer esker --name $name --data-dir $name.esker --initial-cluster \
+  n1=http://127.0.0.1:2380,n2=http://127.0.0.1:22380,n3=http://127.0.0.1:32380 \
+  "$@" >>$name.log 2>&1 &
+echo $! >$name.pid
+""",
+    # A killed member may stay a zombie, which has no open files.
+    "kill-member": """
+pid=$(cat $1.pid); kill -${2:-KILL} $pid
+while [ -n "$(ls /proc/$pid/task/*/fd 2>/dev/null | grep '^[0-9]')" ]; do sleep 0.1; done
+""",
+    "alter-a-value": """
+PYTHONPATH="$ROOT" exec "$PYTHON" -c "
+from pathlib import Path
+from tests.chaos.disks import alter_a_value
+alter_a_value(Path('$1'))"
+""",
 }
 
 
@@ -75,7 +100,7 @@ class Reader:
         programs = self._files / "programs"
         programs.mkdir()
         for name, script in PROGRAMS.items():
-            (programs / name).write_text(f"#!/bin/sh\n{script}")
+            (programs / name).write_text(f"#!/bin/sh\n{self._real(script)}")
             (programs / name).chmod(0o755)
         for name, program in ANY_ETCD._asdict().items():
             if program:
@@ -87,9 +112,9 @@ class Reader:
             terminal.end()
         self._stack.close()
 
-    def read(self) -> None:
-        """Run the whole page. Raises AssertionError if a command or its output is wrong."""
-        for step in steps(self.page):
+    def read(self, steps: Iterable[Step]) -> None:
+        """Run steps of the page. Raises AssertionError if a command or its output is wrong."""
+        for step in steps:
             if step.kind == "cluster":
                 self._start_cluster(step.text)
             elif step.kind == "stays":
@@ -99,7 +124,7 @@ class Reader:
             elif step.kind == "file":
                 (self._home / str(step.output)).write_text(self._real(step.text))
             elif step.kind != "run by":
-                self._run(step)
+                self.run(step)
         for terminal, step in self._staying:
             expected = pattern(step.output or "")
             terminal.wait(
@@ -115,7 +140,13 @@ class Reader:
             self._addresses[peer] = f"{member.host}:{member.peer_port}"
             self._names |= {member.endpoint: client, self._addresses[peer]: peer}
 
-    def _run(self, step: Step) -> None:
+    def interrupt(self) -> None:
+        """Press Ctrl-C in each terminal whose command is still running, and close it."""
+        for terminal in [each for each in self._terminals if each.busy]:
+            terminal.end()
+
+    def run(self, step: Step) -> str:
+        """Run one command, check it like `read`, and return its output."""
         if step.text.startswith("export "):
             self._exports.append(step.text)
         terminal = self._terminal()
@@ -129,6 +160,7 @@ class Reader:
             # `doctor` also fails if this machine's disk is slow.
             may_fail = "rror" in step.output or step.text.endswith(" doctor")
             assert may_fail or FAILED not in output, where
+        return output
 
     def _terminal(self) -> Terminal:
         """Return an idle terminal. A reader would open a new one next to a running server."""
@@ -156,6 +188,7 @@ class Reader:
             "HOME": str(self._home),
             "PATH": f"{self._files / 'programs'}:{os.environ['PATH']}",
             "PYTHON": sys.executable,
+            "ROOT": str(ROOT),
             "SNAPSHOTS": str(ROOT / "tests" / "etcd_snapshots"),
             "COLUMNS": "200",
             "LOCAL_MEMBERS": str(members),

@@ -8,15 +8,21 @@ import pytest
 
 from esker.testing import Cluster
 from tests.docs import metrics_page
-from tests.docs.pages import PAGES, ROOT, commands, pattern, steps
+from tests.docs.pages import PAGES, ROOT, Step, commands, pattern, scenarios, steps
 from tests.docs.reader import Reader
+
+SCENARIOS = [
+    pytest.param(page, scenario, id=name)
+    for page in PAGES
+    for name, scenario in scenarios(page).items()
+]
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_commands_of_the_page(page: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("page", "scenario"), SCENARIOS)
+def test_commands_of_the_page(page: Path, scenario: list[Step], tmp_path: Path) -> None:
     with Reader(page, tmp_path) as reader:
-        reader.read()
+        reader.read(scenario)
 
 
 def test_metrics_in_the_documentation_exist() -> None:
