@@ -66,41 +66,37 @@ validation:
   anchors: warn
 
 nav:
-  - index.md
-  - tutorial.md
-  - Guides:
-      - space.md
+  - Start:
+      - index.md
+      - tutorial.md
+      - esker-or-etcd.md
+      - tested.md
+      - client.md
+  - Migrate:
       - moving-from-etcd.md
+      - differences.md
+      - kubernetes.md
+  - Deploy:
       - installation.md
       - helm.md
       - tls.md
-      - users.md
       - monitoring.md
-      - doctor.md
-      - self-repair.md
-      - who.md
+  - Incidents:
+      - troubleshooting.md
+      - space.md
       - undo.md
+      - console.md
+  - Backup:
       - backups.md
       - restore.md
-      - quorum-loss.md
-      - times.md
-      - upgrades.md
-      - kubernetes.md
-      - patroni-apisix.md
-      - client.md
-      - testing.md
-      - console.md
   - Reference:
       - settings.md
-      - etcdctl.md
-      - client-reference.md
       - errors.md
       - metrics.md
       - limits.md
+      - client-reference.md
       - glossary.md
-  - Explanation:
+  - Internals:
+      - self-repair.md
       - compaction.md
-      - prefix-quotas.md
-      - raft.md
-      - esker-or-etcd.md
       - decisions.md

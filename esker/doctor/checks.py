@@ -1,8 +1,8 @@
 """The checks behind `eskerctl doctor`. `examine` is a pure function of the members' responses.
 
 Each check reports once, for all the members that it applies to, with the figures of the worst.
-Thresholds are those of cluster-configs/monitoring/rules.yml, and docs/doctor.md lists the checks;
-tests enforce both.
+Thresholds are those of cluster-configs/monitoring/rules.yml, and docs/troubleshooting.md lists the
+checks; tests enforce both.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ ADVICE: dict[type[BaseException], str] = {
     apply.UserNotFound: _LOOK_UP,
     apply.RoleExists: _NAME_TAKEN,
     apply.RoleNotFound: _LOOK_UP,
-    apply.RootUserMissing: "Add the root user first: [users](users.md).",
+    apply.RootUserMissing: "Add the root user first: [users](tls.md#users-and-roles).",
     apply.RootRoleMissing: "Run `eskerctl user grant-role root root`.",
     apply.RoleNotGranted: "The user does not have the role: `eskerctl user get NAME`.",
     apply.PermissionNotGranted: "Specify the exact range that `eskerctl role get NAME` shows.",
@@ -131,9 +131,11 @@ ADVICE: dict[type[BaseException], str] = {
     apply.RequestTimedOut: "Check the cluster's health and its disk latency.",
     apply.LeaderFailed: "A new leader has been elected, so there is no need to wait.",
     apply.PrefixQuotaExceeded: (
-        "If the details name a prefix, only that is full: [prefix quotas](prefix-quotas.md)."
+        "If the details name a prefix, only [that is full](space.md#quotas-for-prefixes)."
     ),
-    apply.Corrupt: "`eskerctl alarm list` names the member. Rebuild it: [backups](backups.md).",
+    apply.Corrupt: (
+        "`eskerctl alarm list` names the member. [Replace it](restore.md#replace-a-member)."
+    ),
     apply.InvalidAuthToken: "The token has expired. Log in again.",
 }
 """What a client or an operator can do about each error."""

@@ -1,7 +1,8 @@
 """Certificate verification rules for every TLS context, in members and in eskerctl.
 
 The rules follow Go's, so that certificates that work with etcd work here too. The remaining
-differences are in docs/decisions.md, and tests/unit/node/net/test_tls_trust.py has the full matrix.
+differences are in docs/differences.md, and tests/unit/node/net/test_tls_trust.py has the full
+matrix.
 """
 
 from __future__ import annotations

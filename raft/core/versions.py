@@ -1,4 +1,4 @@
-"""The protocol versions of this build. docs/upgrades.md has the policy.
+"""The protocol versions of this build. docs/installation.md has the policy.
 
 One number covers everything that members exchange: messages, calls, log entries and snapshots.
 `tests/unit/formats.txt` records the version in which each of them appeared.

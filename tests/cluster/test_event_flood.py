@@ -1,6 +1,6 @@
 """A client floods a real kube-apiserver (`KUBE_APISERVER`) with Events while others keep writing.
 
-With `-s`, each test prints the figures in docs/prefix-quotas.md.
+With `-s`, each test prints the figures in docs/space.md.
 """
 
 from __future__ import annotations

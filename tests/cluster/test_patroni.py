@@ -1,6 +1,6 @@
 """Unmodified Patroni stores its state in three members through the JSON API.
 
-Two nodes form a replicated PostgreSQL cluster, as in docs/patroni-apisix.md. PostgreSQL will not
+Two nodes form a replicated PostgreSQL cluster, as in docs/moving-from-etcd.md. PostgreSQL will not
 run as root, so under root the nodes run as `postgres`.
 """
 

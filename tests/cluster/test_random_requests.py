@@ -124,7 +124,7 @@ def exchanges(cluster: Cluster) -> Iterator[tuple[str, dict[str, Any], int, Any]
 
 
 def drop_keys_only_leases(request: dict[str, Any], response: dict[str, Any]) -> None:
-    """Remove the leases that only esker reports, on purpose: see docs/decisions.md."""
+    """Remove the leases that only esker reports, on purpose: see docs/differences.md."""
     if request.get("keys_only") and request.get("sort_target") != "VALUE":
         for kv in response.get("kvs", ()):
             kv.pop("lease", None)
@@ -144,6 +144,6 @@ def test_equal_responses_to_random_requests(new_cluster: NewCluster) -> None:
     expected = map(json.loads, reference_output(RECORDING, on_etcd).splitlines())
     for path, request, status, response in exchanges(new_cluster(1)):
         drop_keys_only_leases(request, response)
-        if status != 200:  # Only esker repeats the message, on purpose: see docs/decisions.md.
+        if status != 200:  # Only esker repeats the message, on purpose: see docs/differences.md.
             assert response.pop("error") == response["message"]
         assert [status, response] == next(expected), f"ESKER_SEED={SEED}: {path} {request}"

@@ -27,9 +27,9 @@ MODULES = """
 """
 """The modules that define a format."""
 
-ADVICE = """These formats are new or have changed. Read "For developers" in docs/upgrades.md, make
-sure that the previous release can still run beside this one, and add them to formats.txt under
-the unreleased version:
+ADVICE = """These formats are new or have changed. Read "Changing a format" in CONTRIBUTING.md,
+make sure that the previous release can still run beside this one, and add them to formats.txt
+under the unreleased version:
 """
 
 

@@ -247,5 +247,6 @@ def test_the_history_that_compaction_by_space_allows_is_no_problem() -> None:
 
 
 def test_every_check_is_documented() -> None:
-    rows = re.findall(r"^\| `([a-z-]+)` \|", (ROOT / "docs/doctor.md").read_text(), re.MULTILINE)
+    table = (ROOT / "docs/troubleshooting.md").read_text().partition("### The checks")[2]
+    rows = re.findall(r"^\| `([a-z-]+)` \|", table, re.MULTILINE)
     assert rows == [check.value for check in Check]

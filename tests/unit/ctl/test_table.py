@@ -1,4 +1,4 @@
-"""The table in docs/etcdctl.md has every command and flag of etcdctl 3.7, and so has eskerctl."""
+"""docs/differences.md lists every command and flag of etcdctl 3.7, and eskerctl has them."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ class Row(NamedTuple):
 
 
 def rows() -> dict[str, Row]:
-    """The rows of the first table, by command."""
-    text = (ROOT / "docs/etcdctl.md").read_text(encoding="utf-8").split("\n## ")[1]
+    """The rows of the table of commands and flags, by command."""
+    page = (ROOT / "docs/differences.md").read_text(encoding="utf-8")
+    text = page[page.index("### Commands and flags") :].partition("\n#")[0]
     found = {}
     for line in text.splitlines()[4:]:
         if line:

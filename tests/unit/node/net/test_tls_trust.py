@@ -1,7 +1,7 @@
 """Which certificates are accepted: a matrix of chains, CA bundles, key usages, SANs and CRLs.
 
 The expected values are the results of etcd 3.6.4 with the same files. `DIFFERENCES` has the cases
-in which esker's result is another one; docs/decisions.md gives the reasons.
+in which esker's result is another one; docs/differences.md gives the reasons.
 """
 
 from __future__ import annotations
