@@ -10,6 +10,10 @@ spec:
     matchLabels: {{- include "esker.labels" . | nindent 6 }}
   endpoints:
     - port: metrics
+      # By default, `instance` is the pod's IP address. Each new pod would then start new series,
+      # which resets pending alerts and the quota forecast.
+      relabelings:
+        - { action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }
 {{- if .Values.backup.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -22,6 +26,8 @@ spec:
     matchLabels: {{- include "esker.backupLabels" . | nindent 6 }}
   endpoints:
     - port: metrics
+      relabelings:
+        - { action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance }
 {{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
