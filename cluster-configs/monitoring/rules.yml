@@ -2,6 +2,9 @@
 #
 # The scrape job's name must contain "esker" or "etcd". etcd's own alerts also work with esker, and
 # the two sets can be used together. A backup needs a job of its own, whose name also ends in "-backup".
+#
+# A cluster is identified by `namespace` and `job`, because Helm releases in different namespaces
+# may have the same job name. Outside Kubernetes, `namespace` is simply absent.
 groups:
   - name: esker
     rules:
@@ -13,8 +16,39 @@ groups:
           summary: "{{ $labels.instance }} is unreachable."
           solution: "Restart the member. If that fails, `eskerctl doctor` says what to do."
 
+      - alert: EskerMemberMissing
+        # A pod that is deleted or cannot be scheduled has no target, so `up` is absent, not 0.
+        expr: >
+          max by (namespace, job) (sum by (namespace, job, instance) (etcd_network_known_peers{job=~".*(esker|etcd).*"}))
+          - count by (namespace, job) (up) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} has no scrape target for {{ $value }} of its members."
+          solution: "Look for a pod that is missing or pending, or compare the targets with `eskerctl member list`."
+
+      - alert: EskerMemberWaiting
+        expr: esker_member_waiting{job=~".*(esker|etcd).*"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is waiting for its cluster and serves no clients."
+          solution: "Follow the advice in its log."
+
+      - alert: EskerClusterDown
+        # Without this, a total outage would page nobody: no member is left to report that it has no leader.
+        expr: >
+          group by (namespace, job) (last_over_time(up{job=~".*(esker|etcd).*",job!~".*-backup"}[1d]))
+          unless on (namespace, job) (up == 1 unless esker_member_waiting == 1)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "No member of {{ $labels.job }} is serving clients, or none can be scraped."
+          solution: "Start the members. If they are running, `eskerctl doctor` says what to do."
+
       - alert: EskerNoLeader
-        expr: etcd_server_has_leader{job=~".*(esker|etcd).*"} == 0
+        # A waiting member has no leader either, even while the rest of the cluster is healthy.
+        expr: etcd_server_has_leader{job=~".*(esker|etcd).*"} == 0 unless esker_member_waiting == 1
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -35,8 +69,11 @@ groups:
           solution: "See what fills the database with `eskerctl space`. Free it with `eskerctl space recover`."
 
       - alert: EskerQuotaUsedSoon
+        # By default, history grows until esker needs the room, so its growth does not count.
         expr: >
-          predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"}[6h], 86400)
+          (predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"}[6h], 86400)
+          - predict_linear(esker_reclaimable_history_bytes[6h], 86400)
+          or predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*(esker|etcd).*"}[6h], 86400))
           > etcd_server_quota_backend_bytes{job=~".*(esker|etcd).*"}
         for: 1h
         labels: { severity: warning }
@@ -47,8 +84,8 @@ groups:
       - alert: EskerPrefixQuotaNearlyUsed
         # All members report the same usage, so there is one alert per prefix.
         expr: >
-          max by (job, prefix) (esker_prefix_quota_used_bytes{job=~".*(esker|etcd).*"} / esker_prefix_quota_max_bytes{job=~".*(esker|etcd).*"}) > 0.8
-          or max by (job, prefix) (esker_prefix_quota_used_keys{job=~".*(esker|etcd).*"} / esker_prefix_quota_max_keys{job=~".*(esker|etcd).*"}) > 0.8
+          max by (namespace, job, prefix) (esker_prefix_quota_used_bytes{job=~".*(esker|etcd).*"} / esker_prefix_quota_max_bytes{job=~".*(esker|etcd).*"}) > 0.8
+          or max by (namespace, job, prefix) (esker_prefix_quota_used_keys{job=~".*(esker|etcd).*"} / esker_prefix_quota_max_keys{job=~".*(esker|etcd).*"}) > 0.8
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -57,7 +94,7 @@ groups:
 
       - alert: EskerPrefixWritesRejected
         expr: >
-          max by (job, prefix) (rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m])) > 0
+          max by (namespace, job, prefix) (rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m])) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -65,11 +102,11 @@ groups:
           solution: "See who writes there with `eskerctl space`. Delete keys, or raise the limit with `eskerctl quota set`."
 
       - alert: EskerWritesRefused
-        # A prefix quota returns the same code, but is no reason to page. It cannot mask a full
-        # database, which rejects writes before they reach that quota.
+        # A prefix quota returns the same code, but is no reason to page. It masks a full
+        # database for 5 minutes at most, because that rejects writes before they reach the quota.
         expr: >
-          sum by (job) (rate(grpc_server_handled_total{job=~".*(esker|etcd).*",grpc_method=~"Put|Txn",grpc_code="ResourceExhausted"}[5m])) > 0
-          unless on (job) rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m]) > 0
+          sum by (namespace, job) (rate(grpc_server_handled_total{job=~".*(esker|etcd).*",grpc_method=~"Put|Txn",grpc_code="ResourceExhausted"}[5m])) > 0
+          unless on (namespace, job) rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m]) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -98,7 +135,8 @@ groups:
           solution: "Put the WAL on a faster disk (--wal-dir), or move other workloads off this one."
 
       - alert: EskerLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total{job=~".*(esker|etcd).*"}[15m]) > 3
+        # `increase` extrapolates, and would turn the three changes of a rolling restart into 3.2.
+        expr: floor(increase(etcd_server_leader_changes_seen_total{job=~".*(esker|etcd).*"}[15m])) > 3
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -106,8 +144,10 @@ groups:
           solution: "Check for slow disks, CPU starvation or network latency."
 
       - alert: EskerRepeatedRepairs
+        # The count is replicated, so compare it across members: one's series may span only one repair.
         expr: >
-          max by (job, peer) (increase(esker_member_repairs_total{job=~".*(esker|etcd).*"}[1d])) > 1.5
+          max by (namespace, job, peer) (esker_member_repairs_total{job=~".*(esker|etcd).*"})
+          - min by (namespace, job, peer) (min_over_time(esker_member_repairs_total[1d])) > 1
         labels: { severity: warning }
         annotations:
           summary: "The member at {{ $labels.peer }} has lost its data more than once in a day."
@@ -132,7 +172,7 @@ groups:
   - name: esker-backup
     rules:
       - alert: EskerBackupBehind
-        expr: min by (job) (esker_backup_age_seconds) > 60
+        expr: min by (namespace, job) (esker_backup_age_seconds) > 60
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -140,7 +180,7 @@ groups:
           solution: "The log of `eskerctl backup run` says whether the cluster or the destination fails."
 
       - alert: EskerClusterWentBackwards
-        expr: max by (job) (esker_backup_epochs) > 1
+        expr: max by (namespace, job) (esker_backup_epochs) > 1
         labels: { severity: critical }
         annotations:
           summary: "The cluster that {{ $labels.job }} backs up has gone backwards or was replaced, so it may have lost data."
@@ -149,9 +189,9 @@ groups:
       - alert: EskerBackupAbsent
         # The second case is a target that has left service discovery, such as a deleted pod.
         expr: >
-          (group by (job) (up{job=~".*(esker|etcd).*-backup"})
-          or group by (job) (last_over_time(esker_backup_age_seconds[1d])))
-          unless on (job) esker_backup_age_seconds
+          (group by (namespace, job) (up{job=~".*(esker|etcd).*-backup"})
+          or group by (namespace, job) (last_over_time(esker_backup_age_seconds[1d])))
+          unless on (namespace, job) esker_backup_age_seconds
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -160,7 +200,7 @@ groups:
 
       - alert: EskerBackupSnapshotOld
         # Three times the default --snapshot-interval.
-        expr: min by (job) (esker_backup_snapshot_age_seconds) > 3 * 3600
+        expr: min by (namespace, job) (esker_backup_snapshot_age_seconds) > 3 * 3600
         for: 5m
         labels: { severity: warning }
         annotations:
