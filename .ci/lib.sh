@@ -73,11 +73,11 @@ apt_install() {
     apt_update && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@" >/dev/null
 }
 
-# Debian's prometheus package would start a server, so extract only the program that we need.
-install_promtool() {
+# Debian's prometheus package would start a server, so extract only the programs that we need.
+install_prometheus() {
     apt_update && mkdir "$SCRATCH/prometheus" && (
         cd "$SCRATCH/prometheus" && apt-get download -qq prometheus 2>/dev/null &&
-            dpkg-deb --extract prometheus_*.deb . && install usr/bin/promtool /usr/local/bin/
+            dpkg-deb --extract prometheus_*.deb . && install usr/bin/prom{etheus,tool} /usr/local/bin/
     )
 }
 
@@ -119,10 +119,10 @@ install_gate_tools() {
     python3 -c 'import ensurepip' 2>/dev/null || ! can_install || apt_install python3-venv
 }
 
-# The C compiler builds the library that injects disk faults, and promtool checks the alerts.
+# The C compiler builds the library that injects disk faults, and Prometheus runs the alerts.
 install_system_tools() {
     install_compiler || return
-    command -v promtool >/dev/null || ! can_install || install_promtool
+    hash prometheus promtool 2>/dev/null || ! can_install || install_prometheus
 }
 
 # This MinIO release is stricter about checksums than later ones.

@@ -33,7 +33,7 @@ class BackupProcess:
 
     def __init__(self, destination: Path | str, at: str, log: Path, *flags: str) -> None:
         self.destination, self._at, self._log, self._flags = str(destination), at, log, flags
-        self._address = f"127.0.0.1:{free_port()}"
+        self.address = f"127.0.0.1:{free_port()}"
 
     def __enter__(self) -> Self:
         self.start()
@@ -49,7 +49,7 @@ class BackupProcess:
             f"import sys, time; now = time.time; time.time = lambda: now() + {clock_error}\n"
             "from esker.ctl.__main__ import main; sys.exit(main())"
         )
-        command = ["backup", "run", self.destination, f"--listen-metrics={self._address}"]
+        command = ["backup", "run", self.destination, f"--listen-metrics={self.address}"]
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-c", main, *command, *self._flags],
@@ -69,7 +69,7 @@ class BackupProcess:
     def metric(self, name: str) -> float:
         """The sum over all labels."""
         assert self.process.poll() is None, self.log()
-        with urllib.request.urlopen(f"http://{self._address}/metrics", timeout=10) as response:
+        with urllib.request.urlopen(f"http://{self.address}/metrics", timeout=10) as response:
             families = text_string_to_metric_families(response.read().decode())
         return sum(s.value for family in families for s in family.samples if s.name == name)
 

@@ -1,10 +1,8 @@
-"""Our alerts and dashboard, and etcd's, checked against the /metrics of real members."""
+"""The metrics that etcd's alerts and dashboards need, and the rule tests in alert_cases.yml."""
 
 from __future__ import annotations
 
-import json
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -15,12 +13,22 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.backup.status import Status
-from tests.cluster.client import ApiError
+from tests.cluster.certificates import Authority
+from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import ROOT, Cluster, wait_until
+from tests.cluster.prometheus import RULES, program
 
-MONITORING = ROOT / "cluster-configs" / "monitoring"
-PROMTOOL = shutil.which("promtool")
+ALERTS = {
+    rule["alert"]: rule
+    for group in yaml.safe_load(RULES.read_text())["groups"]
+    for rule in group["rules"]
+}
+CASES = yaml.safe_load(Path(__file__).with_name("alert_cases.yml").read_text())
+TARGET_LABELS = {"namespace", "job", "instance"}
+"""Prometheus adds these, as it does the metric `up`."""
+FREE_LABELS = {"prefix", "peer", "Remote"}
+"""Their values differ from cluster to cluster."""
 
 ETCD = """
 etcd_network_peer_sent_failures_total{To}
@@ -50,7 +58,7 @@ etcd_server_client_requests_total{type, client_api_version}
 
 
 class Selector(NamedTuple):
-    """A metric in an expression, and the values that its labels must have ("" for any value)."""
+    """A metric, and the values that its labels must have ("" for any value)."""
 
     name: str
     labels: Mapping[str, str]
@@ -62,26 +70,22 @@ class Selector(NamedTuple):
         )
 
 
-def selectors(expression: str) -> Iterator[Selector]:
-    for name, inner in re.findall(r"\b((?:etcd|grpc|process)_\w+)(?:\{(.*?)\})?", expression):
-        if name in ("grpc_code", "grpc_method"):
-            continue  # These are labels after `sum by`.
-        found = re.findall(r'(\w+)(?:(=|!=|=~)"(.*?)")?', inner)
-        labels = {label: value if sign == "=" else "" for label, sign, value in found}
-        labels.pop("job", None)  # Prometheus adds this label.
-        if "grpc_code" in labels:
-            labels["grpc_code"] = ""  # A code appears after the first call that ends with it.
-        yield Selector(name, labels)
+def selectors(lines: str) -> Iterator[Selector]:
+    """Parse the series at the start of each line, without what Prometheus adds."""
+    for name, inner in re.findall(r"^(\w+)(?:\{(.*?)\})?", lines, re.MULTILINE):
+        labels = {
+            label: "" if label in FREE_LABELS else value
+            for label, value in re.findall(r'(\w+)(?:="(.*?)")?', inner)
+            if label not in TARGET_LABELS
+        }
+        if name != "up":
+            yield Selector(name, labels)
 
 
-def expressions() -> list[str]:
-    """All expressions of the alerts and of the dashboard."""
-    rules = yaml.safe_load((MONITORING / "rules.yml").read_text())
-    panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
-    return [
-        *(rule["expr"] for group in rules["groups"] for rule in group["rules"]),
-        *(target["expr"] for panel in panels for target in panel["targets"]),
-    ]
+def missing(lines: str, shown: list[Any]) -> list[Selector]:
+    wanted = list(selectors(lines))
+    assert wanted
+    return [each for each in wanted if not any(each.matches(sample) for sample in shown)]
 
 
 def samples(cluster: Cluster) -> list[Any]:
@@ -91,7 +95,7 @@ def samples(cluster: Cluster) -> list[Any]:
     return [sample for each in text_string_to_metric_families(text) for sample in each.samples]
 
 
-def test_all_alerts_and_dashboards_find_their_metrics(new_cluster: NewCluster) -> None:
+def test_etcds_alerts_and_dashboards_find_their_metrics(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3, metrics="extensive").start()
     stopped = cluster.followers()[0]
     client = cluster.wait_leader().client
@@ -104,11 +108,7 @@ def test_all_alerts_and_dashboards_find_their_metrics(new_cluster: NewCluster) -
         return any("sent_failures" in sample.name for sample in samples(cluster))
 
     wait_until("messages to the stopped member are counted as failed", failures)
-    shown = samples(cluster)
-    wanted = [each for text in (ETCD, *expressions()) for each in selectors(text)]
-    missing = [each for each in wanted if not any(each.matches(sample) for sample in shown)]
-    assert len(wanted) > 50
-    assert missing == []
+    assert missing(ETCD, samples(cluster)) == []
 
 
 def test_durations_have_etcds_labels(new_cluster: NewCluster) -> None:
@@ -136,180 +136,61 @@ def test_durations_have_etcds_labels(new_cluster: NewCluster) -> None:
     assert series("disk_wal_write") == {()}
 
 
-def promtool(*arguments: str) -> None:
-    if PROMTOOL is None:
-        pytest.skip("promtool is not installed; it is in Debian's package prometheus")
-    done = subprocess.run(
-        [PROMTOOL, *arguments], capture_output=True, text=True, timeout=100, check=False
-    )
+@pytest.mark.parametrize(
+    ("alert", "name"), [(each, name) for each in CASES for name in CASES[each]]
+)
+def test_rule(tmp_path: Path, alert: str, name: str) -> None:
+    case = CASES[alert][name]
+    lines = (line.split(" ", 1) for line in case["series"].splitlines())
+    solution = ALERTS[alert]["annotations"]["solution"]
+    expected = [
+        {"exp_labels": labels, "exp_annotations": {"summary": summary, "solution": solution}}
+        for summary, labels in case.get("fires", {}).items()
+    ]
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": series, "values": values} for series, values in lines],
+        "alert_rule_test": [
+            {"eval_time": case.get("at", "15m"), "alertname": alert, "exp_alerts": expected}
+        ],
+    }
+    file = tmp_path / "test.yml"
+    file.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}))
+    command = [program("promtool"), "test", "rules", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def check_rules(directory: Path, test: Mapping[str, Any]) -> None:
-    file = directory / "test.yml"
-    rule_files = [str(MONITORING / "rules.yml")]
-    file.write_text(yaml.safe_dump({"rule_files": rule_files, "tests": [test]}))
-    promtool("test", "rules", str(file))
+def test_every_alert_fires_in_one_case_and_is_silent_in_another() -> None:
+    outcomes = {alert: {"fires" in case for case in CASES[alert].values()} for alert in CASES}
+    assert outcomes == {alert: {True, False} for alert in ALERTS}
 
 
-def test_prometheus_accepts_all_expressions(tmp_path: Path) -> None:
-    promtool("check", "rules", str(MONITORING / "rules.yml"))
-    rules = [
-        {"record": f"panel:{number}", "expr": expression.replace("$__rate_interval", "5m")}
-        for number, expression in enumerate(expressions())
-    ]
-    file = tmp_path / "panels.yml"
-    file.write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules}]}))
-    promtool("check", "rules", str(file))
+def test_the_cases_use_only_series_that_exist(new_cluster: NewCluster, tmp_path: Path) -> None:
+    certificate, key = Authority(tmp_path).issue("member")
+    cluster = new_cluster(1, cert_file=certificate, key_file=key).start()
+    client = cluster[0].client
+    quota = {"action": "SET", "prefix": b64(b"/"), "max_bytes": 1, "max_keys": 1}
+    client.call("maintenance/quota/prefix", quota)
+    with pytest.raises(ApiError):
+        client.put(b"/large", b"")
+    with pytest.raises(ApiError):
+        client.txn(success=[{"request_put": {"key": b64(b"/large")}}])
+    of_backup = [sample for family in Status().collect() for sample in family.samples]
+    lines = "\n".join(case["series"] for cases in CASES.values() for case in cases.values())
+    assert missing(lines, samples(cluster) + of_backup) == []
 
 
-@pytest.mark.parametrize("reclaimable", [None, 0, 20])
-def test_an_alert_is_raised_before_the_quota_is_used_up(
-    tmp_path: Path, reclaimable: int | None
-) -> None:
-    labels = {"job": "esker", "instance": "n1"}
-    selector = '{job="esker",instance="n1"}'
-    series = {"etcd_mvcc_db_total_size_in_use_in_bytes": 90, "etcd_server_quota_backend_bytes": 100}
-    if reclaimable is not None:
-        series["esker_reclaimable_history_bytes"] = reclaimable
-    raised = {
-        "exp_labels": {**labels, "severity": "critical"},
-        "exp_annotations": {
-            "summary": "n1 has used 90% of its quota.",
-            "solution": "See what fills the database with `eskerctl space`."
-            " Free it with `eskerctl space recover`.",
-        },
-    }
-    expected = [] if reclaimable else [raised]
-    test = {
-        "interval": "1m",
-        "input_series": [
-            {"series": name + selector, "values": f"{value}x20"} for name, value in series.items()
-        ],
-        "alert_rule_test": [
-            {"eval_time": "5m", "alertname": "EskerQuotaNearlyUsed", "exp_alerts": []},
-            {"eval_time": "15m", "alertname": "EskerQuotaNearlyUsed", "exp_alerts": expected},
-        ],
-    }
-    check_rules(tmp_path, test)
+def test_every_alert_is_documented() -> None:
+    page = (ROOT / "docs/monitoring.md").read_text()
+    assert re.findall(r"^\| `(Esker\w+)`", page, re.MULTILINE) == list(ALERTS)
 
 
-@pytest.mark.parametrize(
-    ("days", "alert"),
-    [
-        (30, None),
-        (10, "EskerCertificateExpiresSoon"),
-        (1, "EskerCertificateExpiring"),
-        (-1, "EskerCertificateExpiring"),
-    ],
-)
-def test_one_alert_is_raised_before_a_certificate_expires(
-    tmp_path: Path, days: int, alert: str | None
-) -> None:
-    series = 'esker_certificate_expiry_timestamp_seconds{job="esker",flag="cert-file"}'
-    firing = {
-        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
-        "eval_time": "15m",
-        "exp_samples": [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else [],
-    }
-    test = {
-        "interval": "1m",
-        "input_series": [{"series": series, "values": f"{days * 86400}+0x20"}],
-        "promql_expr_test": [firing],
-    }
-    check_rules(tmp_path, test)
-
-
-def test_an_alert_is_raised_for_the_second_repair_in_a_day(tmp_path: Path) -> None:
-    """All members report every peer's count, and a member has no samples while it is repaired."""
-    counts = {"once": "0x60 1x120", "twice": "0x60 1x60 2x60", "long ago": "5x180"}
-    series = [
-        {"series": f'esker_member_repairs_total{{job="esker",instance="{name}",peer="{peer}"}}'}
-        | {"values": values.replace(" ", " _x2 ") if name == "n1" else values}
-        for name in ("n1", "n2")
-        for peer, values in counts.items()
-    ]
-    firing = {'{alertname="EskerRepeatedRepairs",peer="twice"}': 1}
-    checks = [
-        {
-            "expr": "count by (alertname, peer) (ALERTS)",
-            "eval_time": time,
-            "exp_samples": [{"labels": labels, "value": value} for labels, value in alerts.items()],
-        }
-        for time, alerts in (("100m", {}), ("170m", firing))
-    ]
-    check_rules(tmp_path, {"interval": "1m", "input_series": series, "promql_expr_test": checks})
-
-
-def test_a_full_prefix_warns_once_and_pages_nobody(tmp_path: Path) -> None:
-    """Two members of the job `esker` have a full prefix. The job `etcd` has a full database."""
-    quota, rejections = "esker_prefix_quota_", "0+60x20"
-    values = {
-        "/events/": {"used_bytes": "99x20", "max_bytes": "100x20", "rejected_total": rejections},
-        "/jobs/": {"used_keys": "9x20", "max_keys": "10x20", "rejected_total": "0x20"},
-        "/small/": {"used_bytes": "1x20", "max_bytes": "100x20", "used_keys": "1x20"},
-    }
-    series = {
-        f'{quota}{name}{{job="esker",instance="{member}",prefix="{prefix}"}}': value
-        for member in ("n1", "n2")
-        for prefix, metrics in values.items()
-        for name, value in metrics.items()
-    }
-    for job in ("esker", "etcd"):
-        labels = f'job="{job}",grpc_method="Txn",grpc_code="ResourceExhausted"'
-        series[f"grpc_server_handled_total{{{labels}}}"] = rejections
-    firing = [
-        'alertname="EskerPrefixQuotaNearlyUsed",job="esker",prefix="/events/",severity="warning"',
-        'alertname="EskerPrefixQuotaNearlyUsed",job="esker",prefix="/jobs/",severity="warning"',
-        'alertname="EskerPrefixWritesRejected",job="esker",prefix="/events/",severity="warning"',
-        'alertname="EskerWritesRefused",job="etcd",severity="critical"',
-    ]
-    expected = [{"labels": f'ALERTS{{alertstate="firing",{each}}}', "value": 1} for each in firing]
-    test = {
-        "interval": "1m",
-        "input_series": [{"series": name, "values": value} for name, value in series.items()],
-        "promql_expr_test": [{"expr": "ALERTS", "eval_time": "15m", "exp_samples": expected}],
-    }
-    check_rules(tmp_path, test)
-
-
-def test_each_failure_of_a_backup_raises_one_alert(tmp_path: Path) -> None:
-    names = (
-        "up",
-        "esker_backup_age_seconds",
-        "esker_backup_snapshot_age_seconds",
-        "esker_backup_epochs",
-    )
-    healthy, behind = ("1x20", "1x20", "3600x20"), ("1x20", "0+60x20", "3600x20")
-    jobs = {
-        "healthy": ([healthy], ""),
-        "redundant": ([healthy, behind, ("0x20",)], ""),
-        "behind": ([behind], "EskerBackupBehind"),
-        "wiped": ([(*healthy, "1x5 2x15")], "EskerClusterWentBackwards"),
-        "never-started": ([("0x20",)], "EskerBackupAbsent"),
-        "deleted": ([("1x3 stale",) * 3], "EskerBackupAbsent"),
-        "no-snapshots": ([("1x20", "1x20", "10800+60x20")], "EskerBackupSnapshotOld"),
-    }
-    series = [
-        {"series": f'{name}{{job="esker-{job}-backup",instance="{number}"}}', "values": values}
-        for job, (processes, _) in jobs.items()
-        for number, process in enumerate(processes)
-        for name, values in zip(names, process, strict=False)
-    ]
-    firing = {
-        "expr": 'count by (alertname, job) (ALERTS{alertstate="firing"})',
-        "eval_time": "15m",
-        "exp_samples": [
-            {"labels": f'{{alertname="{alert}",job="esker-{job}-backup"}}', "value": 1}
-            for job, (_, alert) in jobs.items()
-            if alert
-        ],
-    }
-    check_rules(tmp_path, {"interval": "1m", "input_series": series, "promql_expr_test": [firing]})
+def test_the_chart_links_to_the_rules() -> None:
+    assert (ROOT / "cluster-configs/helm/rules.yml").resolve() == RULES
 
 
 def test_the_metrics_of_a_backup_are_documented_and_exist() -> None:
     exported = {sample.name for family in Status().collect() for sample in family.samples}
     pattern = re.compile(r"esker_backup_\w+")
     assert set(pattern.findall((ROOT / "docs/backups.md").read_text())) == exported
-    assert set(pattern.findall(" ".join(expressions()))) <= exported
