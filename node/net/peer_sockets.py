@@ -35,7 +35,11 @@ class TlsSockets(PlainSockets):
         if not url.tls:
             return await super().connect(url, new_protocol)
         transport, _ = await asyncio.get_running_loop().create_connection(
-            asyncio.Protocol, url.host, url.port, ssl=self._dialer.context()
+            asyncio.Protocol,
+            url.address or url.host,
+            url.port,
+            ssl=self._dialer.context(),
+            server_hostname=url.host,
         )
         why = self._dialer.name_mismatch(certificate_of(transport))
         if why or transport.is_closing():

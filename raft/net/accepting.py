@@ -89,6 +89,13 @@ class Acceptor:
         """Whether `member` has a message stream open to this member."""
         return (member, StreamKind.MESSAGES) in self._open
 
+    def address_of(self, member: int) -> str:
+        """The IP address from which `member` has a message stream open, or ""."""
+        transport = self._open.get((member, StreamKind.MESSAGES))
+        source = transport.get_extra_info("peername") if transport else None
+        # A dual-stack listener reports IPv4 addresses in IPv6 notation.
+        return source[0].removeprefix("::ffff:") if source else ""
+
     def streams(self) -> list[Any]:
         """The transports of the open message streams."""
         kind = StreamKind.MESSAGES

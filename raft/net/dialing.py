@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from esker.raft.net.handshake import (
     CONFIRMED,
@@ -24,6 +25,8 @@ from esker.raft.net.sockets import PeerUrl, Sockets, enable_keepalive
 
 HANDSHAKE_SECONDS = 5.0
 """The timeout for TCP, TLS and our handshake together: several round trips, possibly over a WAN."""
+HEAD_START_SECONDS = 0.25
+"""How long a connection by host name may take before the member's address is tried too."""
 UNACKNOWLEDGED_MS = 5000
 """Close a connection whose data stays unacknowledged for this long. After a partition, the kernel
 could back off for up to two minutes before retransmitting; reconnecting is faster.
@@ -85,14 +88,73 @@ async def greet(
     return transport, reply
 
 
+_Attempt = asyncio.Task[tuple[asyncio.Transport, HelloReply]]
+
+
+async def _greet_member(
+    sockets: Sockets, url: PeerUrl, hello: Hello, source: Callable[[], str]
+) -> tuple[asyncio.Transport, HelloReply, str]:
+    """Like `greet`, but also try the address `source()`, and return it if that has won.
+
+    A restarted pod has a new address, and DNS caches the old one. The attempts may overlap, because
+    the other side ignores a connection until it is confirmed.
+    """
+
+    def has_won(attempt: _Attempt) -> bool:
+        if not attempt.done() or attempt.exception():
+            return False
+        _, reply = attempt.result()
+        return (reply.cluster, reply.member) == (hello.cluster, hello.receiver)
+
+    attempts = {"": asyncio.create_task(greet(sockets, url, hello))}
+    try:
+        while not any(map(has_won, attempts.values())):
+            pending = [attempt for attempt in attempts.values() if not attempt.done()]
+            if not pending:
+                break
+            first = asyncio.FIRST_COMPLETED
+            await asyncio.wait(pending, timeout=HEAD_START_SECONDS, return_when=first)
+            if (address := source()) not in attempts and not any(map(has_won, attempts.values())):
+                attempts[address] = asyncio.create_task(greet(sockets, url.at(address), hello))
+        address = next((each for each in attempts if has_won(attempts[each])), "")
+        return *attempts.pop(address).result(), address
+    finally:
+        for attempt in attempts.values():
+            attempt.add_done_callback(_discard)
+            attempt.cancel()
+
+
+def _discard(attempt: _Attempt) -> None:
+    if not attempt.cancelled() and not attempt.exception():
+        attempt.result()[0].abort()
+
+
+class Dialed(NamedTuple):
+    """A connection, the member's protocol version, and its address if DNS did not supply that."""
+
+    transport: asyncio.Transport
+    version: int
+    address: str
+
+
 async def dial(
-    sockets: Sockets, url: PeerUrl, identity: PeerIdentity, kind: StreamKind, member: int
-) -> tuple[asyncio.Transport, int]:
+    sockets: Sockets,
+    url: PeerUrl,
+    identity: PeerIdentity,
+    kind: StreamKind,
+    member: int,
+    *,
+    source: Callable[[], str],
+) -> Dialed:
     """Open a connection of `kind` to `member`. The caller must set its protocol immediately.
 
-    Return the connection and the member's protocol version. Raises OSError or HandshakeRejected.
+    `source()` is the address from which the member is connected to this one, or "". It stands in
+    for a host name that does not lead to the member. Raises OSError or HandshakeRejected.
     """
-    transport, reply = await greet(sockets, url, Hello.new(identity, kind, member))
+    hello = Hello.new(identity, kind, member)
+    transport, reply, address = await _greet_member(
+        sockets, url, hello, lambda: source() if url.has_host_name else ""
+    )
     if is_too_old(reply):
         reply = reply._replace(verdict=Verdict.WRONG_VERSION)
     membership = identity.membership
@@ -111,7 +173,7 @@ async def dial(
         raise HandshakeRejected(explain(identity, reply, reply.verdict))
     if transport.is_closing():
         raise ConnectionResetError("closed after the handshake")
-    return transport, reply.protocol
+    return Dialed(transport, reply.protocol, address)
 
 
 def tune_socket(transport: asyncio.BaseTransport) -> None:

@@ -10,6 +10,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable, Sequence
+from ipaddress import ip_address
 from typing import Any, Protocol
 from urllib.parse import urlsplit
 
@@ -20,11 +21,16 @@ NewProtocol = Callable[[], asyncio.Protocol]
 
 
 class PeerUrl(msgspec.Struct, frozen=True):
-    """The address at which a member listens for its peers."""
+    """Where a member listens for its peers.
+
+    If `address` is set, connections go to that IP address without a DNS lookup. A certificate must
+    still be valid for `host`.
+    """
 
     host: str
     port: int
     tls: bool
+    address: str = ""
 
     @staticmethod
     def parse(url: str) -> PeerUrl:
@@ -40,6 +46,17 @@ class PeerUrl(msgspec.Struct, frozen=True):
         if b"\0" in parts.hostname.encode("idna"):
             raise ValueError(f"a peer URL must not have a zero byte: {url!r}")
         return PeerUrl(parts.hostname, parts.port, parts.scheme == "https")
+
+    @property
+    def has_host_name(self) -> bool:
+        try:
+            ip_address(self.host)
+        except ValueError:
+            return True
+        return False
+
+    def at(self, address: str) -> PeerUrl:
+        return msgspec.structs.replace(self, address=address)
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
@@ -119,7 +136,7 @@ class PlainSockets:
         if url.tls:
             raise ConnectionError("it requires TLS, but this member has no certificate")
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_connection(new_protocol, url.host, url.port)
+        transport, _ = await loop.create_connection(new_protocol, url.address or url.host, url.port)
         return transport
 
 

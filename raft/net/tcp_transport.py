@@ -13,7 +13,7 @@ from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message
 from esker.raft.core.versions import SNAPSHOT_VERSION
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
-from esker.raft.net.dialing import HandshakeRejected, dial
+from esker.raft.net.dialing import Dialed, HandshakeRejected, dial
 from esker.raft.net.framing import FrameError, FrameType, pack_frame
 from esker.raft.net.handshake import Hello, PeerIdentity, StreamKind
 from esker.raft.net.incoming_stream import IncomingStream
@@ -36,8 +36,8 @@ class TcpTransport:
 
     A `Peer` maintains the outgoing stream to each other member, and the `Acceptor` holds the
     incoming connections. `counters` has per-member totals, and `observe(member, seconds)` receives
-    round-trip times. `_receiver` is None before `start`. `_versions` has each peer's protocol
-    version, as of the last outgoing stream.
+    round-trip times. `_receiver` is None before `start`. `_dialed` has the last outgoing stream to
+    each peer.
 
     Invariant: every `Peer` is a current member and uses that member's current URLs.
     """
@@ -60,7 +60,7 @@ class TcpTransport:
         self._receiver: MessageReceiver | None = None
         self._listeners: list[Listener] = []
         self._peers: dict[int, Peer] = {}
-        self._versions: dict[int, int] = {}
+        self._dialed: dict[int, Dialed] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -110,7 +110,7 @@ class TcpTransport:
                 peer.send(batch)
 
     def can_read_snapshot(self, member: int) -> bool:
-        return self._versions.get(member, SNAPSHOT_VERSION) >= SNAPSHOT_VERSION
+        return member not in self._dialed or self._dialed[member].version >= SNAPSHOT_VERSION
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self._spawn(self._send_snapshot(message, source))
@@ -141,7 +141,7 @@ class TcpTransport:
         for member in self._peers.keys() - membership.peers.keys():
             self._peers.pop(member).close()
             self.counters.pop(member, None)
-            self._versions.pop(member, None)
+            self._dialed.pop(member, None)
             # If the removed member was the leader, Raft must elect a new one.
             self._loop.call_soon(self._started.gone, member)
         for member, urls in membership.peers.items():
@@ -164,11 +164,9 @@ class TcpTransport:
         counters = self.counters[member]
 
         async def open_stream(url: PeerUrl) -> OutgoingStream:
-            kind = StreamKind.MESSAGES
-            transport, version = await dial(self._sockets, url, self._identity, kind, member)
-            self._versions[member] = version
+            dialed = self._dialed[member] = await self._dial(url, StreamKind.MESSAGES, member)
             stream = OutgoingStream(
-                transport,
+                dialed.transport,
                 learn=partial(self._identity.membership.learn, member),
                 counters=counters,
                 observe=partial(self._observe, member),
@@ -186,6 +184,10 @@ class TcpTransport:
             counters=counters,
             spawn=self._spawn,
         )
+
+    async def _dial(self, url: PeerUrl, kind: StreamKind, member: int) -> Dialed:
+        source = partial(self.acceptor.address_of, member)
+        return await dial(self._sockets, url, self._identity, kind, member, source=source)
 
     def _maybe_gone(self, member: int) -> None:
         """Report `member` as gone if its process has probably exited.
@@ -215,6 +217,11 @@ class TcpTransport:
             spawn=self._spawn,
             closed=partial(self._closed, transport, hello),
         )
+        dialed = self._dialed.get(member)
+        has_moved = dialed and dialed.address not in ("", self.acceptor.address_of(member))
+        if dialed and has_moved and not dialed.transport.is_closing():
+            # The earlier address may be running a copy of the member's files. Try the URL again.
+            dialed.transport.abort()
         if member in self._peers:
             self._peers[member].hurry()  # The member is up, so connect to it now.
         if rest:
@@ -233,8 +240,8 @@ class TcpTransport:
         try:
             if member not in self._peers:
                 raise HandshakeRejected("it is not a peer")
-            url, kind = self._peers[member].url, StreamKind.SNAPSHOT
-            transport, version = await dial(self._sockets, url, self._identity, kind, member)
+            url = self._peers[member].url
+            transport, version, _ = await self._dial(url, StreamKind.SNAPSHOT, member)
             if version < SNAPSHOT_VERSION:  # It was restarted while the copy was being made.
                 transport.abort()
                 raise HandshakeRejected("it runs an older release, which cannot read it")

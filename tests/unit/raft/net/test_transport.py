@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 
 import pytest
 
@@ -21,7 +22,7 @@ from esker.raft.net.handshake import (
     read_hello_reply,
 )
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
-from esker.raft.net.sockets import PeerUrl
+from esker.raft.net.sockets import NewProtocol, PeerUrl, PlainSockets
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 from tests.unit.node.server.connection_fixture import FakeTransport
 from tests.unit.raft.transport_fixture import (
@@ -164,6 +165,55 @@ async def test_a_member_that_returns_is_connected_as_soon_as_it_connects(
     two.dial(1, one.url)
     await one.recorder.until(lambda: one.recorder.round_trips)
     assert one.transport.active_since(2) is not None
+
+
+class StaleDns(PlainSockets):
+    """Host names lead to `target`, to nowhere if that is None, or to a black hole."""
+
+    def __init__(self, target: PeerUrl | str | None) -> None:
+        self.target = target
+
+    async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
+        if url.address or not url.has_host_name:
+            return await super().connect(url, new_protocol)
+        if isinstance(self.target, PeerUrl):
+            return await super().connect(self.target, new_protocol)
+        if self.target is None:
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return await asyncio.Future()
+
+
+@pytest.mark.parametrize("stale", ["unknown name", "black hole", "another member"])
+async def test_a_member_is_reached_where_it_connects_from_if_dns_is_stale(
+    start_member: StartMember, monkeypatch: pytest.MonkeyPatch, stale: str
+) -> None:
+    monkeypatch.setattr("esker.raft.net.dialing.HANDSHAKE_SECONDS", 3600.0)
+    two, three = await start_member(2), await start_member(3)
+    targets = {"unknown name": None, "another member": PeerUrl.parse(three.url)}
+    dns = StaleDns(targets.get(stale, stale))
+    one = await start_member(1, sockets=dns)
+    one.dial(2, f"http://two.test:{two.address[1]}")
+    await two.connected(one)
+    await one.recorder.until(lambda: one.recorder.round_trips)
+    one.transport.send([message(2)])
+    await two.recorder.until(lambda: two.recorder.messages)
+
+
+async def test_the_process_at_the_url_wins_against_a_copy(start_member: StartMember) -> None:
+    """A copy of member 2 was reached by its address, while the original was down."""
+    dns = StaleDns(None)
+    one, copy, original = await start_member(1, sockets=dns), *[await start_member(2) for _ in "ab"]
+    one.dial(2, f"http://two.test:{copy.address[1]}")
+    await copy.connected(one)
+    await one.recorder.until(lambda: one.recorder.round_trips)
+    copy.roster.peers.clear()
+    copy.roster.changed()
+    dns.target = PeerUrl.parse(original.url)
+    reader, writer = await asyncio.open_connection(*one.address, local_addr=("127.0.0.2", 0))
+    writer.write(hello(2, 1).pack())
+    writer.write(Confirmation((await read_whole_reply(reader)).challenge, b"").pack())
+    await eventually(lambda: original.transport.acceptor.has_stream_of(1))
+    writer.close()
 
 
 async def test_there_is_a_pause_after_a_connection_that_broke_immediately(
