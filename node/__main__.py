@@ -103,7 +103,7 @@ def run(config: NodeConfig, hit: Hit) -> int:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, hit))
     except Restart as restart:
-        log.warning("restarting, to check the data or repair it", extra={"reason": str(restart)})
+        log.warning("restarting", extra={"reason": str(restart)})
         logging.shutdown()
         environment = {**os.environ, _MEMORY: msgspec.json.encode(restart.memory).decode()}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)

@@ -240,7 +240,7 @@ def _corruption(members: Members) -> Iterator[Problem]:
     solution = "Find the member that diverged (`eskerctl endpoint hashkv --cluster`) and replace it"
     if any("CORRUPT" in member.alarms for member in members):
         what = "The CORRUPT alarm is active: a member's data differs from the others'."
-        solution += ", and then run `eskerctl alarm disarm`."
+        solution += ". If the alarm remains, run `eskerctl alarm disarm`."
         yield Problem(Check.CORRUPTION, Severity.CRITICAL, what, solution)
     elif any(len(found) > 1 for found in hashes.values()):
         what = "Members have different data at the same revision."

@@ -117,6 +117,7 @@ ONLY_ESKER = (
     "auto-compaction-undo-window",
     "client-cert-allowed-cn",
     "client-memory-bytes",
+    "cluster-spec",
     "self-repair",
 )
 """Flags that no etcd release has."""

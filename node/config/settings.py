@@ -146,6 +146,11 @@ class NodeConfig:
     self_repair: bool = _cluster(
         values.boolean, True, "if the data is damaged or lost, get a fresh copy from the peers"
     )
+    cluster_spec: str = _cluster(
+        values.text,
+        "",
+        "a YAML file, or configmap:NAME, with the members that the cluster adds and removes itself",
+    )
     force_new_cluster: bool = _cluster(
         values.boolean, False, "recover from quorum loss as a one-member cluster with this data"
     )

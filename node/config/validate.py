@@ -23,6 +23,8 @@ def find_errors(config: NodeConfig) -> Iterator[str]:
     for prefix in ("", "peer-"):
         yield from _certificate_errors(config, prefix)
     yield from _tls_choice_errors(config)
+    if config.cluster_spec and not config.strict_reconfig_check:
+        yield "--cluster-spec: needs --strict-reconfig-check, or scaling could lose the quorum"
     if not config.has_data:
         yield from bootstrap_errors(config)
 

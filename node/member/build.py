@@ -23,7 +23,7 @@ from esker.node.kv.watches import Watches
 from esker.node.member.parts import Parts, compose
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Shutdown
+from esker.node.member.shutdown import Restart, Shutdown
 from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.decision import Decision
@@ -32,8 +32,10 @@ from esker.node.membership.lookout import Lookout
 from esker.node.membership.peers import Peers, description_of
 from esker.node.membership.publish import publish
 from esker.node.membership.repair import Repairs
+from esker.node.membership.scaling import Scaling
+from esker.node.membership.spec import SpecSource
 from esker.node.net.peer_rpc import PeerRpc
-from esker.node.net.peer_sockets import TlsSockets, peer_sockets
+from esker.node.net.peer_sockets import ResolvingSockets, TlsSockets, peer_sockets
 from esker.node.net.tls import client_listener
 from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.proposals import COUNTER_BITS, Proposals
@@ -52,6 +54,7 @@ from esker.node.storage.bootstrap import (
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.divergence import lost_writes_message, record_divergence
+from esker.node.storage.recovery import Recoveries
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
 from esker.raft.core.types import Position
@@ -99,10 +102,13 @@ def _unhandled(
 class Builder:
     """Builds a member in two steps: `load` its state, and `assemble` the rest around it.
 
-    `process` is a random number that identifies this process to its peers.
+    `process` is a random number that identifies this process to its peers. `source` reads the
+    cluster spec, if there is one.
     """
 
-    def __init__(self, config: NodeConfig, seams: Seams, shutdown: Shutdown) -> None:
+    def __init__(
+        self, config: NodeConfig, seams: Seams, shutdown: Shutdown, source: SpecSource | None
+    ) -> None:
         """Raises OSError for a bad certificate, before anything is written."""
         self._config = config
         self._seams = seams
@@ -111,7 +117,11 @@ class Builder:
         self._loop = asyncio.get_running_loop()
         self._loop.set_exception_handler(partial(_unhandled, shutdown))
         self._first_id = seams.jitter(1 << COUNTER_BITS) // 2
-        self._tls, self._sockets = client_listener(config), peer_sockets(config)
+        self._source = source
+        self._tls, sockets = client_listener(config), peer_sockets(config)
+        self._tls_roles = self._tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
+        self._sockets = ResolvingSockets(sockets, lambda: source.addresses) if source else sockets
+        self.recoveries = Recoveries(seams.disk, Directories.of(config))
         self.process = seams.jitter(1 << 63) + 1
         self.discovery: Discovery = seams.discovery(self._sockets)
         self.opener = Opener(
@@ -144,6 +154,7 @@ class Builder:
         opened, replica = loaded
         position = (driver or opened.wal_state).position()
         state = description_of(replica, opened.identity, self.process, position)
+        state.recoveries = self.recoveries.done
         return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())
 
     def assemble(
@@ -179,8 +190,7 @@ class Builder:
             observe=self._histograms.observe_round_trip,
         )
         parts, wal = self._join_raft(opened, replica, transport)
-        roles = self._tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
-        certificates = CertificateExpiry([role.expiry for role in roles if role])
+        certificates = CertificateExpiry([role.expiry for role in self._tls_roles if role])
         repairs = Repairs(parts.consensus, replica.applier.members, parts.member_changes)
         lookout = Lookout(
             flags,
@@ -192,7 +202,8 @@ class Builder:
             discovery=self.discovery,
             alert=alert,
         )
-        parts.features.extend((certificates, lookout, repairs))
+        scaling = self._scaling(parts, lookout)
+        parts.features.extend(filter(None, (certificates, lookout, repairs, scaling)))
         seams.settle()
         return RunningMember(
             parts,
@@ -200,6 +211,7 @@ class Builder:
             port=seams.port(parts),
             waiting=waiting,
             lookout=lookout,
+            scaling=scaling,
             tls=self._tls,
             shutdown=self._shutdown,
             step_down=step_down,
@@ -214,6 +226,20 @@ class Builder:
                 partial(seams.guard_files, config, opened, self._shutdown.fail),
                 partial(seams.record_times, parts.revision_times),
             ),
+        )
+
+    def _scaling(self, parts: Parts, lookout: Lookout) -> Scaling | None:
+        if self._source is None:
+            return None
+        return Scaling(
+            self._source,
+            parts.consensus,
+            parts.replica.applier.members,
+            parts.member_changes,
+            transport=parts.transport,
+            discovery=self.discovery,
+            description=lambda: lookout.directory().state,
+            restart=lambda reason: self._shutdown.fail(Restart(reason)),
         )
 
     def _fail(self, error: BaseException) -> None:

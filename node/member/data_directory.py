@@ -6,8 +6,12 @@ import asyncio
 import logging
 import os
 import threading
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import partial
+
+import msgspec
 
 from esker.mvcc.errors import CorruptionError
 from esker.node.apply.members import Members
@@ -19,6 +23,8 @@ from esker.node.member.shutdown import Memory
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
+from esker.node.membership.spec import Recovery
+from esker.node.runtime import logs
 from esker.node.storage.adoption import Adoption
 from esker.node.storage.bootstrap import (
     BUILDING,
@@ -31,7 +37,10 @@ from esker.node.storage.bootstrap import (
 )
 from esker.node.storage.damage import DamagedFiles, damage_in
 from esker.node.storage.divergence import forget_divergence, read_divergence
+from esker.node.storage.etcd_files.convert import Advance
 from esker.node.storage.etcd_files.directory import EtcdDirectory
+from esker.node.storage.recovery import StagedRestore
+from esker.node.storage.restore import RestoreError
 from esker.raft.core.types import Position
 from esker.raft.wal.disk import DiskLock
 from esker.raft.wal.replay import CorruptWal, replay_directory
@@ -53,18 +62,40 @@ def identity_in(decision: Decision) -> MemberIdentity:
     return MemberIdentity(decision.seat.ID, state.cluster, state.token, peers, state.source)
 
 
+async def _in_thread(work: Callable[[Advance], None]) -> None:
+    """Run `work(advance)`. If the caller is canceled, it ends at its next call of `advance`."""
+    canceled = threading.Event()
+
+    def advance(done: int, left: int) -> None:
+        if canceled.is_set():
+            raise InterruptedError
+
+    try:
+        await asyncio.to_thread(work, advance)
+    finally:
+        canceled.set()
+
+
 class DataDirectory:
     """Locked from `examine` to `close`, if it exists. Methods raise OSError and BootstrapError.
 
     - `found`: the result of the last `examine`.
     - `_loaded`: the open files, if they are intact, until a member takes them over.
     - `_etcd`: etcd's files, if it holds such. `_prepared` says what is ready to replace them.
+    - `_recovery`: the request in the cluster spec. `_is_staged` says that its restore is ready.
     - `_had_files`: this process has seen files of a member in the directory.
     - `_examined`: the fingerprint of the files at the last `examine`.
     - `_seen`: their latest fingerprint, and since when they have had it.
     """
 
-    def __init__(self, config: NodeConfig, seams: Seams, builder: Builder, memory: Memory) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        seams: Seams,
+        builder: Builder,
+        memory: Memory,
+        recovery: Recovery | None,
+    ) -> None:
         self.found = Directory(Condition.EMPTY)
         self._config = config
         self._seams = seams
@@ -79,6 +110,8 @@ class DataDirectory:
         self._adoption = Adoption(config, seams.disk, seams.hit)
         self._etcd: EtcdDirectory | None = None
         self._prepared: tuple[MemberIdentity | None, int] | None = None
+        self._recovery, self._recoveries = recovery, builder.recoveries
+        self._staged, self._is_staged = StagedRestore(config), False
         self._examined: object = None
         self._seen: tuple[object, float] = None, 0.0
         self._recheck_at = 0.0
@@ -92,7 +125,10 @@ class DataDirectory:
         self._adoption.finish()
         if disk.exists(self._paths.member):
             self._lock = lock_member(self._config, disk)
-        self.found = await self._find()
+        self._recoveries.read()
+        found = await self._find()
+        state = msgspec.structs.replace(found.state, recoveries=self._recoveries.done)
+        self.found = found._replace(state=state)
         self._had_files |= self._lock is not None and not self.found.is_empty
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
@@ -101,7 +137,7 @@ class DataDirectory:
         config, disk = self._config, self._seams.disk
         if self._adoption.is_needed():
             return await self._read_etcd()
-        if not config.force_new_cluster:  # With that flag, the operator wants this data.
+        if not (config.force_new_cluster or self._is_survivor()):  # The operator wants this data.
             if finding := read_divergence(disk, config):
                 return Directory(Condition.DIVERGED, finding=finding)
             if finding := self._damaged.read_marker():
@@ -124,6 +160,12 @@ class DataDirectory:
         if identity.is_restored and is_unused(wal_state):
             return found._replace(condition=Condition.RESTORED)
         return found
+
+    def _is_survivor(self) -> bool:
+        recovery = self._recovery
+        if recovery is None or recovery.snapshot or recovery.request in self._recoveries.done:
+            return False
+        return recovery.by == self._config.name
 
     async def _read_etcd(self) -> Directory:
         etcd = self._etcd = await asyncio.to_thread(self._adoption.read)
@@ -213,11 +255,11 @@ class DataDirectory:
 
     # -- carrying out a decision
 
-    async def open(self) -> Loaded:
-        """Hand over the intact files, after applying --force-new-cluster if it is set."""
-        if self._config.force_new_cluster:
+    async def open(self, *, force: bool) -> Loaded:
+        """Hand over the intact files. With `force`, make them a cluster of their own first."""
+        if force:
             self._unload()
-            self._loaded = await self._builder.load(self._config)
+            self._loaded = await self._builder.load(replace(self._config, force_new_cluster=True))
             forget_divergence(self._seams.disk, self._config)
             self._damaged.remove_marker()
         loaded, self._loaded = self._loaded, None
@@ -240,36 +282,60 @@ class DataDirectory:
         if cluster and joining:
             self._adoption.prepare_join(self._etcd, joining, cluster.state.members)
         else:
-            await self._convert(self._etcd, term)
+            log.info("converting etcd's database", extra={"file": self._etcd.database})
+            await _in_thread(partial(self._adoption.prepare_conversion, self._etcd, term))
         self._prepared = joining, term
 
-    async def _convert(self, etcd: EtcdDirectory, term: int) -> None:
-        canceled = threading.Event()
+    async def restore(self, recovery: Recovery, recoveries: Sequence[str], revision: int) -> None:
+        """Prepare a restore or, if that is done, put it in place of the files, as `adopt` does.
 
-        def advance(done: int, left: int) -> None:
-            if canceled.is_set():
-                raise InterruptedError
+        `revision` is the highest that the old cluster is known to have had. Raises RestoreError if
+        the preparation fails, and then nothing has changed.
+        """
+        staged = self._staged
+        if not self._is_staged:
+            log.info("restoring a snapshot", extra={"from": recovery.snapshot})
+            try:
+                path = await staged.fetch(recovery.snapshot)
+                await _in_thread(partial(staged.build, path, revision))
+            except OSError as error:
+                raise RestoreError(logs.reason(error)) from error
+            self._is_staged = True
+            return
+        self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
+        self._lock_new()
+        staged.commit()
+        self._seams.hit("recovery.before_record")
+        self.record(recoveries)
+        await self.examine()
 
-        log.info("converting etcd's database", extra={"file": etcd.database})
-        try:
-            await asyncio.to_thread(self._adoption.prepare_conversion, etcd, term, advance)
-        finally:
-            canceled.set()
+    def record(self, recoveries: Sequence[str]) -> None:
+        """Note which requests of the cluster spec have led to the files that come next."""
+        self._lock_new()
+        self._recoveries.write(recoveries)
+
+    def discard_restore(self) -> None:
+        """Delete what is left of a restore, finished or not."""
+        self._staged.discard()
 
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:
         """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""
         self._unload()
         if suffix := self._damaged.move_aside(finding, delete_older=has_quorum):
             log.warning("moved the old files aside", extra={"suffix": suffix, "reason": finding})
+        forget_divergence(self._seams.disk, self._config)
         if has_quorum:
             self._damaged.make_room(0)
 
     async def create(self, joining: MemberIdentity | None, floor: Position) -> Loaded:
         """Create the files of a founder, or of a member that is `joining`."""
+        self._lock_new()
+        return await self._builder.load(self._config, joining, floor)
+
+    def _lock_new(self) -> None:
         if self._lock is None:
             make_directory(self._seams.disk, self._paths.member)
             self._lock = lock_member(self._config, self._seams.disk)
-        return await self._builder.load(self._config, joining, floor)
 
     def mark_forgetful(self, finding: str) -> None:
         """Record that these files lack promises, which no check of the files alone can show."""
@@ -284,6 +350,7 @@ class DataDirectory:
         self._unload()
         self._adoption.close()
         self._etcd = self._prepared = None
+        self._is_staged = False
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.close()

@@ -1,7 +1,7 @@
 """One start of a member: decides who it is, prepares its data directory accordingly, and runs.
 
     examine the files ──► decide ── open, found or join ──► run ── damage ──► restart
-           ▲                 │ wait, be replaced, or adopt etcd's files
+           ▲                 │ wait, be replaced, restore, or adopt etcd's files
            └── ask the peers ┘
 
 The rules are in `node.membership.decision`; this module only carries them out. The restart gives a
@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from functools import partial
 
 from esker.node.config.settings import NodeConfig
@@ -24,15 +26,18 @@ from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.advice import Advice, advise, finding_of
+from esker.node.membership.by_spec import decide_by_spec
 from esker.node.membership.decision import Action, Decision, Reason, decide
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.peers import Description
+from esker.node.membership.spec import SpecSource
 from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.node.storage.damage import damage_in, salvage_advice
 from esker.node.storage.divergence import record_divergence
 from esker.node.storage.file_guard import FilesGone
+from esker.node.storage.restore import RestoreError
 from esker.raft.core.errors import EntriesLost
 from esker.raft.net.throttle import ThrottledWarnings
 
@@ -43,6 +48,8 @@ _EARLY_POLL_SECONDS, _EARLY_SECONDS = 0.05, 2.0
 """The members of a new cluster usually start together, and should find each other quickly."""
 DELETED_SECONDS = 5.0
 """How long an operator who has deleted the data directory gets to put another in its place."""
+RETRY_SECONDS = 10.0
+"""The pause after a restore has failed. Each attempt may read the whole backup."""
 
 
 async def run_member(
@@ -60,7 +67,10 @@ async def run_member(
 
     Raises Restart, BootstrapError with advice for the operator, or whatever stopped the member.
     """
-    life = _Lifecycle(with_auto_tls(config), seams, shutdown, memory or Memory())
+    source = SpecSource(config) if config.cluster_spec else None
+    if source is not None:
+        config = await _with_spec(config, source)
+    life = _Lifecycle(with_auto_tls(config), seams, shutdown, memory or Memory(), source)
     try:
         member = await life.start()
         opened(member)
@@ -68,6 +78,8 @@ async def run_member(
             await member.run(serving)
         except Exception as error:
             stopped()
+            if isinstance(error, Restart) and shutdown.is_requested:
+                return
             await life.after_error(member, error)
             raise
         if member.was_removed:
@@ -77,17 +89,35 @@ async def run_member(
         await life.end()
 
 
+async def _with_spec(config: NodeConfig, source: SpecSource) -> NodeConfig:
+    """The members in the spec take the place of --initial-cluster, which is the fallback."""
+    await source.refresh()
+    if source.spec is not None:
+        return replace(config, initial_cluster=source.spec.members, has_initial_cluster=True)
+    if not config.has_initial_cluster:
+        raise BootstrapError("--cluster-spec is unusable, and there is no --initial-cluster either")
+    return config
+
+
 class _Lifecycle:
-    """The steps of `run_member`."""
+    """The steps of `run_member`. `_spec` is the cluster spec as of this start."""
 
     def __init__(
-        self, config: NodeConfig, seams: Seams, shutdown: Shutdown, memory: Memory
+        self,
+        config: NodeConfig,
+        seams: Seams,
+        shutdown: Shutdown,
+        memory: Memory,
+        source: SpecSource | None,
     ) -> None:
         self._config = config
         self._seams = seams
         self._shutdown = shutdown
-        self._builder = builder = Builder(config, seams, shutdown)
-        self._files = DataDirectory(config, seams, builder, memory)
+        self._memory = memory
+        self._source, self._spec = source, source.spec if source else None
+        self._recovery = self._spec.recovery if self._spec else None
+        self._builder = builder = Builder(config, seams, shutdown, source)
+        self._files = DataDirectory(config, seams, builder, memory, self._recovery)
         self._waiting = Waiting(config, seams.waiting_port)
         self._warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
         self._first_cluster: Description | None = None
@@ -108,12 +138,21 @@ class _Lifecycle:
         # Listening also catches a wrong address in time. The first start persists every member's
         # peer URLs, so fixing the flag afterwards would have no effect.
         async with self._survey.listening(self._config.listen_peer_urls):
-            await files.examine()
+            try:
+                await files.examine()
+            except PermissionError as error:
+                raise BootstrapError(_denied(self._config, error)) from error
             decision, heard = await self._wait()
         if decision.action is Action.EXIT:
             raise await self._exit(files.found, decision, heard)
+        if self._source is not None:
+            files.discard_restore()
         if decision.action is Action.OPEN:
-            loaded = await files.open()
+            loaded = await files.open(force=self._config.force_new_cluster)
+        elif decision.action is Action.FORCE:
+            loaded = await files.open(force=True)
+            self._seams.hit("recovery.before_record")
+            files.record(_recoveries_after(decision, files.found, heard))
         elif decision.action is Action.FOUND:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
@@ -127,13 +166,17 @@ class _Lifecycle:
         # These flags were not validated if there was a directory, but it has turned out empty.
         if found.is_empty and (errors := list(bootstrap_errors(config))):
             raise BootstrapError(f"{config.data_dir} has no data, and {'; '.join(errors)}")
-        decision = decide(self._survey.flags, found, heard)
+        if self._source is None:
+            decision = decide(self._survey.flags, found, heard)
+        else:
+            decision = decide_by_spec(self._survey.flags, self._recovery, found, heard)
         self._survey.announce(found, decision)
         return decision
 
     async def _wait(self) -> tuple[Decision, Heard]:
         files, has_offered = self._files, False
         while True:
+            await self._follow_spec()
             heard = await self._survey.ask(files.found)
             self._first_cluster = self._first_cluster or heard.former
             if files.is_changing():
@@ -145,11 +188,14 @@ class _Lifecycle:
                 continue
             decision = self._decide(heard)
             if decision.action is Action.ADOPT:
-                await self._adopt(decision)
+                await self._work_on("the conversion of etcd's data", files.adopt(decision))
+                continue
+            if decision.action is Action.RESTORE:
+                await self._work_on("a restore", self._restore(decision, heard))
                 continue
             if decision.action not in (Action.WAIT, Action.REPLACE):
                 return decision, heard
-            if decision.action is Action.REPLACE and not has_offered:
+            if decision.action is Action.REPLACE and decision.seat and not has_offered:
                 has_offered, finding = True, finding_of(self._config, files.found, decision)
                 log.warning("asking the cluster to replace this member", extra={"reason": finding})
             advice = self._advise(files.found, decision, heard)
@@ -158,16 +204,38 @@ class _Lifecycle:
             await asyncio.sleep(_EARLY_POLL_SECONDS if is_early else POLL_SECONDS)
             await files.recheck()
 
-    async def _adopt(self, decision: Decision) -> None:
-        """Take the next step. Keep reporting meanwhile, so that probes get a response."""
-        step = asyncio.create_task(self._files.adopt(decision))
+    async def _follow_spec(self) -> None:
+        """Raise Restart if the cluster spec has changed, because everything may depend on it."""
+        if self._source is not None:
+            await self._source.poll()
+            if self._source.spec != self._spec:
+                raise Restart("the cluster spec has changed", self._memory)
+
+    async def _work_on(self, state: str, work: Coroutine[None, None, None]) -> None:
+        """Take a long step. Keep reporting meanwhile, so that probes get a response."""
+        step = asyncio.create_task(work)
         try:
             while not step.done():
-                await self._waiting.report("the conversion of etcd's data", "")
+                await self._waiting.report(state, "")
+                await self._follow_spec()
                 await asyncio.wait([step], timeout=POLL_SECONDS)
         finally:
             step.cancel()
         step.result()
+
+    async def _restore(self, decision: Decision, heard: Heard) -> None:
+        assert decision.recovery is not None
+        files = self._files
+        revision = max([files.found.state.revision, *(r.state.revision for r in heard.reports)])
+        recoveries = _recoveries_after(decision, files.found, heard)
+        try:
+            await files.restore(decision.recovery, recoveries, revision)
+        except RestoreError as error:
+            self._warnings.warn(
+                "cannot restore; trying again. No data has changed, and the members wait until the"
+                f" restore in the cluster spec is corrected or removed: {error}"
+            )
+            await asyncio.sleep(RETRY_SECONDS)
 
     def _has_lost_cluster(self, founding: Decision) -> bool:
         """Whether this member has belonged to another cluster than the one that it founds, alone or
@@ -181,6 +249,7 @@ class _Lifecycle:
         files, own = self._files, identity_in(decision)
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
+        files.record(decision.cluster.state.recoveries)
         log.info(
             "joining", extra={"cluster": f"{own.cluster_id:x}", "member": f"{own.member_id:x}"}
         )
@@ -282,3 +351,22 @@ class _Lifecycle:
     async def end(self) -> None:
         await self._waiting.end()
         self._files.close()
+
+
+def _denied(config: NodeConfig, error: PermissionError) -> str:
+    """The error names the first file that was looked for, which may not even exist."""
+    path = os.path.abspath(error.filename or config.data_dir)
+    while not os.path.lexists(path):
+        path = os.path.dirname(path)
+    return (
+        f"{path}: {error.strerror}. It belongs to user {os.lstat(path).st_uid}, and this process"
+        f" runs as user {os.geteuid()}. Run it as the owner, or change the owner. Under kubeadm,"
+        " use the image that is built with --target kubeadm"
+    )
+
+
+def _recoveries_after(decision: Decision, directory: Directory, heard: Heard) -> list[str]:
+    """The earlier requests stay on record, so that rolling the spec back does not repeat them."""
+    assert decision.recovery is not None
+    states = (directory.state, *(report.state for report in heard.reports))
+    return sorted({decision.recovery.request}.union(*(state.recoveries for state in states)))

@@ -23,6 +23,7 @@ from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.lookout import Lookout
+from esker.node.membership.scaling import Scaling
 from esker.node.net.tls import Tls
 from esker.node.runtime.build import build_name
 from esker.node.runtime.callbacks import wait_until_true
@@ -53,6 +54,7 @@ class RunningMember:
         port: ClientPort,
         waiting: Waiting,
         lookout: Lookout,
+        scaling: Scaling | None,
         tls: Tls | None,
         shutdown: Shutdown,
         step_down: StepDown,
@@ -67,6 +69,7 @@ class RunningMember:
         self._port = port
         self._waiting = waiting
         self.lookout = lookout
+        self._scaling = scaling
         self._tls = tls
         self._shutdown = shutdown
         self._step_down = step_down
@@ -87,6 +90,8 @@ class RunningMember:
             async with asyncio.TaskGroup() as tasks:
                 running = [tasks.create_task(work) for work in self._work(serving)]
                 await shutdown.begun.wait()
+                if shutdown.error is None and self._scaling is not None:
+                    await self._scaling.prepare_stop()
                 if shutdown.error is None:
                     members = parts.replica.applier.members
                     await self._step_down.hand_over(parts.consensus, members, parts.driver)
@@ -95,12 +100,28 @@ class RunningMember:
                     # transfers leadership.
                     parts.watches.internal.stop()
                     await self._port.stop()
+                    if self._scaling is not None:
+                        await self._until_left(tasks.create_task(self._scaling.leave()))
                 for task in running:
                     task.cancel()
         finally:
             await self._close()
         if shutdown.error is not None:
             raise shutdown.error
+
+    async def _until_left(self, leaving: asyncio.Task[None]) -> None:
+        """Stay in Raft while a departing member is being removed, and until its peers know that.
+
+        Its clients are gone by now. A request that it held during its removal would time out.
+        """
+
+        def may_stop() -> bool:
+            if self._shutdown.error is not None or self.was_removed:
+                return True
+            return leaving.done() and not self._step_down.begun
+
+        await wait_until_true(may_stop, inf)
+        leaving.cancel()
 
     def _work(self, serving: Callable[[], None]) -> Sequence[Coroutine[Any, Any, None]]:
         return (

@@ -67,7 +67,9 @@ class Shutdown:
         if self.error is None:
             self.error = error
             fields = {"error": logs.reason(error)}
-            if damage_in(error) or isinstance(error, Restart):
+            if isinstance(error, Restart):
+                log.warning("stopping in order to restart", extra={"reason": str(error)})
+            elif damage_in(error):
                 # Usually a repair follows. If not, the exit is logged as fatal.
                 log.warning("stopping, because the data cannot be used", extra=fields)
             else:

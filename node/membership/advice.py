@@ -31,10 +31,17 @@ class Advice(NamedTuple):
 
 _NOT_REPLACED = (
     "This member needs a fresh copy, and no leader has replaced it yet: {finding}. {check} A repair"
-    " needs a quorum of the other members, so start them. If only one is intact, restart that one"
-    " once with --force-new-cluster."
+    " needs a quorum of the other members, so start them. If their data is lost too, {force}."
 )
-_IF_NONE = " Only if no member is intact, start over on one of them, and add the others to it."
+_IF_NONE = " Only if no member is intact, {start_over}."
+_FORCE = "restart the member with the most recent data once with --force-new-cluster"
+_START_OVER = "start over on one of them, and add the others to it"
+_FORCE_BY_SPEC = (
+    "name the member with the most recent data as the survivor in the cluster spec (with Helm:"
+    " --set survivor=NAME; if that was done for it before, NAME#2)"
+)
+_START_OVER_BY_SPEC = "request a restore there (with Helm: --set restore.to=latest)"
+_WITHDRAW = "Nothing has changed yet, and the members continue if you remove the request"
 _KEEP = (
     " To keep this directory instead, and give up the writes that only that cluster has, stop it"
     " and move its data directories away, so that it cannot come back. Then run `{forget}`, and"
@@ -46,6 +53,10 @@ _NEW_ID = Advice(
     "The {cluster} has a seat for this member, but {missing}. So this member has asked the leader"
     " for a new ID, and joins when it has one. If that takes long, start the other members",
     "a new ID",
+)
+_EMPTY_FORCED = Advice(
+    "--force-new-cluster is set, but this member has no data. The flag is only for the one member"
+    " that has survived. Restart this member without it, and it waits for that one"
 )
 _ADVICE = {
     Reason.LISTENING: Advice(""),
@@ -118,6 +129,38 @@ _ADVICE = {
         "the other members to be restored",
     ),
     Reason.DIVERGED: Advice("{finding}"),
+    Reason.NOT_ADDED: Advice(
+        "This member is not part of {cluster}. Its leader adds the members in the cluster spec, one"
+        " at a time. If that takes long, check that the spec lists {name}={urls}, and that the"
+        " other members have a quorum, and the same --cluster-spec",
+        "its cluster to add it",
+    ),
+    Reason.RECOVERING: Advice(
+        "The cluster spec requests a recovery ({request}), which {by} carries out; see its log."
+        " This member then joins it, and keeps its old files",
+        "a recovery",
+    ),
+    Reason.RECOVERED: Advice(
+        "The cluster was recovered without this member, which joins it once it is running. See the"
+        " logs of the others",
+        "a recovery",
+    ),
+    Reason.NOT_STOPPED: Advice(
+        "The cluster spec requests a recovery ({request}), but {missing}. Start the members that"
+        " are down, with an empty volume if need be, and check that all can read the spec. "
+        + _WITHDRAW,
+        "the other members to stop",
+    ),
+    Reason.WRONG_SURVIVOR: Advice(
+        "This member is named as the survivor, but {peer_names} has more recent data. Name that one"
+        " instead. " + _WITHDRAW,
+        "another survivor to be named",
+    ),
+    Reason.NO_SURVIVOR: Advice(
+        "This member is named as the survivor, but neither it nor any member that responds has"
+        " intact data. {check} Otherwise remove that request, and {start_over}",
+        "another survivor to be named",
+    ),
     Reason.SEAT_USED: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
     Reason.NO_CLUSTER: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),
     Reason.NO_SEAT: Advice(
@@ -145,9 +188,8 @@ _ADVICE = {
     Reason.MISSING_VOTERS: Advice(
         "The {cluster} has a seat for this member, but {missing}. This member waits, because it may"
         " have run before and been wiped, and the only copy of some writes may be there. Start the"
-        " other members, and check that their volumes are mounted. If their data is lost, restart"
-        " the member with the most recent data once with --force-new-cluster, which removes all"
-        " others. To add this one again, run {add}, and restart it with {printed}",
+        " other members, and check that their volumes are mounted. If their data is lost,"
+        " {force}, which removes all others.{add_again}",
         "the other members",
     ),
     Reason.NOT_A_MEMBER: Advice(
@@ -208,10 +250,7 @@ _ADVICE = {
         " --initial-cluster. Check --data-dir. To join those members, run {move} and restart. To"
         " serve this directory, remove them from that flag"
     ),
-    Reason.REMOVED: Advice(
-        "This member was removed from the cluster. To add it again, run {move} and {add}, and start"
-        " it with {printed}"
-    ),
+    Reason.REMOVED: Advice("This member was removed from the cluster. To add it again, {rejoin}"),
     Reason.REMOVED_BY_OTHER: Advice(
         "This member was removed from the cluster by {cluster}, which was forced or founded"
         " anew. If that one has the data that you want, run {join}, and start this member again. If"
@@ -238,7 +277,27 @@ def advise(
     listing = _listing(cluster, flags)
     needs_id = decision.action is Action.REPLACE and decision.reason is Reason.MISSING_VOTERS
     advice = _NEW_ID if needs_id else _ADVICE[decision.reason]
+    if decision.reason is Reason.NO_REPAIR and config.force_new_cluster and directory.is_empty:
+        advice = _EMPTY_FORCED
+    ways_out = {
+        "force": _FORCE,
+        "start_over": _START_OVER,
+        "add_again": f" To add this one again, run {add}, and restart it with {_PRINTED}",
+        "rejoin": f"run {move} and {add}, and start it with {_PRINTED}",
+    }
+    if config.cluster_spec:
+        advice = advice._replace(salvage=advice.salvage and decision.action is Action.EXIT)
+        ways_out = {
+            "force": _FORCE_BY_SPEC,
+            "start_over": _START_OVER_BY_SPEC,
+            "add_again": "",
+            "rejoin": "list it in the cluster spec, and start it",
+        }
     text = advice.text.format(
+        **ways_out,
+        request=decision.recovery.request if decision.recovery else "",
+        by=decision.recovery.by if decision.recovery else "",
+        peer_names=", ".join(decision.peers),
         name=flags.name,
         urls=urls,
         data_dir=config.data_dir,
@@ -308,6 +367,11 @@ def finding_of(config: NodeConfig, directory: Directory, decision: Decision) -> 
         return directory.finding
     if decision.reason is Reason.MISSING_VOTERS:
         return f"without {', '.join(decision.peers)}, it cannot tell whether its ID was used before"
+    if config.cluster_spec and decision.cluster and not directory.is_empty:
+        if set(decision.cluster.state.recoveries).difference(files.recoveries):
+            return f"{config.data_dir} is from before the cluster was recovered"
+        if not decision.cluster.get(files.member):
+            return f"{config.data_dir} belongs to a member that was removed"
     if len(files.members) == 1 and decision.seat:
         return f"{config.data_dir} is a copy from when the cluster had one member"
     if own := Cluster(files).get(files.member):
@@ -345,6 +409,8 @@ def _why_missing(
         return f"{name} does not respond ({why})"
     if reason is Reason.ETCD_PEERS:
         return f"{name} runs esker, but without its files from etcd (see its log)"
+    if reason is Reason.NOT_STOPPED:
+        return f"{name} has not stopped for it"
     if reason is Reason.MISSING_VOTERS:
         return f"{name} responds without its data (see its log)"
     if state.founds:

@@ -26,6 +26,7 @@ from esker.node.membership.facts import (
 )
 from esker.node.membership.kinship import are_related, has_recovered, supersedes, takes_precedence
 from esker.node.membership.peers import Description
+from esker.node.membership.spec import Recovery
 from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.types import Position
 
@@ -48,6 +49,10 @@ class Action(Enum):
     """Wait, and offer the cluster a new ID for the seat."""
     ADOPT = auto()
     """Convert etcd's files or, given a cluster to join, replace them with an empty log."""
+    FORCE = auto()
+    """Open the data directory as a cluster of its own, as --force-new-cluster does."""
+    RESTORE = auto()
+    """Move any files aside, and restore a snapshot as a cluster of its own."""
     WAIT = auto()
     EXIT = auto()
 
@@ -80,11 +85,17 @@ class Reason(Enum):
     NO_REPAIR = "no-repair"
     NO_RESPONSE = "no-response"
     NO_SEAT = "no-seat"
+    NO_SURVIVOR = "no-survivor"
     NOT_A_MEMBER = "not-a-member"
+    NOT_ADDED = "not-added"
+    NOT_STOPPED = "not-stopped"
     QUORUM_EXISTS = "quorum-exists"
+    RECOVERED = "recovered"
+    RECOVERING = "recovering"
     REMOVED = "removed"
     REMOVED_BY_OTHER = "removed-by-other"
     REPLACED = "replaced"
+    REQUESTED = "requested"
     RESTORED_AGAIN = "restored-again"
     RESTORING = "restoring"
     RIVAL = "rival"
@@ -94,12 +105,14 @@ class Reason(Enum):
     TAKEN = "taken"
     TWIN = "twin"
     UNKNOWN_PEER = "unknown-peer"
+    WRONG_SURVIVOR = "wrong-survivor"
 
 
 class Decision(NamedTuple):
     """What to do and why, with the cluster, the seat and the peers (by name) that it is about.
 
-    `floor` bounds what an earlier process may have promised with the seat's ID.
+    `floor` bounds what an earlier process may have promised with the seat's ID. `recovery` is a
+    request of the cluster spec that has yet to be carried out.
     """
 
     action: Action
@@ -108,6 +121,7 @@ class Decision(NamedTuple):
     seat: Member | None = None
     peers: Mapping[str, Urls] = {}
     floor: Position = Position()
+    recovery: Recovery | None = None
 
     @property
     def is_waiting_for_home(self) -> bool:

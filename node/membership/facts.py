@@ -110,6 +110,12 @@ class Directory(NamedTuple):
     def is_empty(self) -> bool:
         return self.condition in (Condition.EMPTY, Condition.EMPTIED)
 
+    @property
+    def can_be_forced(self) -> bool:
+        """Whether it has a member's data, which could become a cluster of its own."""
+        is_intact = self.condition in (Condition.INTACT, Condition.RESTORED, Condition.SUSPECT)
+        return is_intact and any(self.state.member == each.ID for each in self.state.members)
+
 
 class Report(NamedTuple):
     """What one process says. `url` is where it was asked, or empty if it made contact itself."""

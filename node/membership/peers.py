@@ -45,9 +45,12 @@ class Description(msgspec.Struct):
     - `position`: its Raft term and last entry, or its floor where that is further.
     - `is_damaged`: it has, or may soon have, files that it cannot vouch for.
     - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
-    - `new_id`, `replaces`: it asks the leader to replace one member ID with the other.
+    - `new_id`, `replaces`: it asks the leader to replace one member ID with the other, or to add
+      the first if the second is 0.
     - `to`: in a probe, the member whose peer URL the sender has dialed.
     - `etcd`: its directory still has etcd's files, which have come this far.
+    - `recoveries`: the requests of the cluster spec that its cluster has carried out.
+    - `awaits`: the request for which it has stopped.
     - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
       only the URLs at which a member has started, which includes the sender's own.
     """
@@ -72,6 +75,8 @@ class Description(msgspec.Struct):
     replaces: int = 0
     to: int = 0
     etcd: EtcdProgress | None = None
+    recoveries: list[str] = []
+    awaits: str = ""
     former_urls: list[str] = []
     ancestor: int = 0
     root: int = 0

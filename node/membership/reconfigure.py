@@ -170,17 +170,17 @@ class MemberChanges(Feature):
         """
         return await self._at_leader(ChangeRequest(ChangeKind.PROMOTE, member_id, caller=caller))
 
-    async def replace(self, member_id: int, new_id: int) -> None:
-        """As the leader, replace a damaged member with a learner at the same URLs.
+    async def admit(self, learner: Member, *, replaces: int = 0) -> None:
+        """As the leader, add a learner that has drawn its own ID, and remove the member `replaces`.
 
         The entry needs a quorum of the other voters, which is then a quorum of the remaining ones
-        too, so there is nothing to check. Raises MemberNotFound, MemberExists or NotLeader.
+        too, so there is nothing to check. Raises MemberNotFound, MemberExists, PeerUrlExists or
+        NotLeader.
         """
         async with self._changing:
             if not self._consensus.is_leader:
                 raise errors.NotLeader
-            learner = Member(new_id, peerURLs=self._existing(member_id).peerURLs, isLearner=True)
-            await self._change(ChangeKind.ADD, learner, replaces=member_id)
+            await self._change(ChangeKind.ADD, learner, replaces)
 
     async def update(
         self, member_id: int, peer_urls: Sequence[str], caller: Caller

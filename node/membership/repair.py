@@ -95,7 +95,8 @@ class Repairs(Feature):
         if not self._is_due(member):
             return False
         try:
-            await self._changes.replace(number, new_id)
+            learner = Member(new_id, peerURLs=member.peerURLs, isLearner=True)
+            await self._changes.admit(learner, replaces=number)
         except errors.ApplyError as error:
             self._postpone(member, repr(error))
             return False

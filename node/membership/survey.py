@@ -47,18 +47,21 @@ def announcement(
     files = directory.state
     answer = Description(0, [], files.origin, files.cluster, member=files.member)
     answer.process, answer.position, answer.etcd = heard.process, files.position, files.etcd
+    answer.recoveries, answer.revision = files.recoveries, files.revision
     is_intact = directory.condition in (Condition.INTACT, Condition.RESTORED)
     answer.is_damaged = not directory.is_empty and (
         not is_intact or decision.action is Action.REPLACE
     )
-    if directory.condition is Condition.EMPTY:
+    if decision.recovery:
+        answer.awaits, answer.is_damaged = decision.recovery.request, not directory.can_be_forced
+    elif directory.condition is Condition.EMPTY:
         answer.founds = flags.cluster_id
-    if decision.action is Action.REPLACE and decision.cluster and decision.seat:
+    if decision.action is Action.REPLACE and decision.cluster:
         answer.cluster, answer.origin = (
             decision.cluster.state.cluster,
             decision.cluster.state.origin,
         )
-        answer.new_id, answer.replaces = heard.new_id, decision.seat.ID
+        answer.new_id, answer.replaces = heard.new_id, decision.seat.ID if decision.seat else 0
     return answer
 
 

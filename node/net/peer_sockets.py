@@ -1,8 +1,9 @@
-"""Adds TLS for https peer URLs to the plain TCP sockets of `raft.net.sockets`."""
+"""Adds TLS and known addresses to the plain TCP sockets of `raft.net.sockets`."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Mapping
 
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, certificate_of, peer_dialer, peer_listener
@@ -14,6 +15,21 @@ def peer_sockets(config: NodeConfig) -> Sockets:
     """Return the sockets for the peer flags. Raises OSError if a certificate cannot be loaded."""
     listener, dialer = peer_listener(config), peer_dialer(config)
     return PlainSockets() if listener is None or dialer is None else TlsSockets(listener, dialer)
+
+
+class ResolvingSockets:
+    """`Sockets` that skip DNS for the host names in `addresses()`."""
+
+    def __init__(self, sockets: Sockets, addresses: Callable[[], Mapping[str, str]]) -> None:
+        self._sockets = sockets
+        self._addresses = addresses
+
+    async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
+        return await self._sockets.listen(url, new_protocol)
+
+    async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
+        address = url.address or self._addresses().get(url.host, "")
+        return await self._sockets.connect(url.at(address), new_protocol)
 
 
 class TlsSockets(PlainSockets):

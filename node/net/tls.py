@@ -120,11 +120,7 @@ class Tls:
         if self._common_names and name not in self._common_names:
             wanted = " or ".join(map(repr, self._common_names))
             return f"the common name of its certificate is {name!r}, not {wanted}"
-        if self._hostnames and not any(
-            _matches(kind, pattern, wanted)
-            for kind, pattern in certificate.get("subjectAltName", ())
-            for wanted in self._hostnames
-        ):
+        if self._hostnames and not is_valid_for(certificate, self._hostnames):
             return f"its certificate is not valid for {' or '.join(map(repr, self._hostnames))}"
         return ""
 
@@ -229,6 +225,12 @@ def common_name(certificate: Certificate) -> str:
             if name == "commonName":
                 found = value
     return found
+
+
+def is_valid_for(certificate: Certificate, hosts: Sequence[str]) -> bool:
+    """Return whether the certificate names one of these hosts."""
+    names = certificate.get("subjectAltName", ())
+    return any(_matches(kind, pattern, host) for kind, pattern in names for host in hosts)
 
 
 def _matches(kind: str, pattern: str, wanted: str) -> bool:

@@ -17,11 +17,16 @@ _REASON_MAX = 500
 
 
 class Exit(NamedTuple):
-    """How a child ended. `reason` is the end of its stderr, or its status if it wrote nothing."""
+    """How a child ended."""
 
     status: int
     stdout: bytes
-    reason: str
+    stderr: str
+
+    @property
+    def reason(self) -> str:
+        """The end of its stderr, or its status if it wrote nothing."""
+        return self.stderr[-_REASON_MAX:] or f"exit status {self.status}"
 
 
 async def run_child(
@@ -50,8 +55,7 @@ async def run_child(
         if process.returncode is None:
             process.kill()
             await process.wait()
-    reason = stderr.decode(errors="replace").strip()[-_REASON_MAX:]
-    return Exit(status, stdout, reason or f"exit status {status}")
+    return Exit(status, stdout, stderr.decode(errors="replace").strip())
 
 
 async def _read_all(stream: asyncio.StreamReader, on_chunk: Callable[[bytes], None]) -> bytes:

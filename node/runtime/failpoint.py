@@ -61,7 +61,10 @@ ADOPTION_FAILPOINTS = {
     "adopt.before_commit": "the new files are complete; etcd's are still in place",
     "adopt.after_rename": "one more file or directory has been moved",
 }
-ALL_FAILPOINTS = FAILPOINTS | ADOPTION_FAILPOINTS
+RECOVERY_FAILPOINTS = {
+    "recovery.before_record": "the files are forced or restored; the request is not recorded yet",
+}
+ALL_FAILPOINTS = FAILPOINTS | ADOPTION_FAILPOINTS | RECOVERY_FAILPOINTS
 
 Hit = Callable[[str], None]
 

@@ -82,13 +82,15 @@ def restore_snapshot(
     initial_cluster_token: str,
     initial_advertise_peer_urls: str,
     bump_revision: int = 0,
+    seen_revision: int = 0,
     advance: Advance = lambda done, left: None,
 ) -> None:
     """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
-    starts at a higher revision and all older ones are compacted. `advance` reports progress while
-    an etcd file is converted. On RestoreError or OSError, `data_dir` is unchanged.
+    starts that far above the snapshot's revision and `seen_revision`, and all older ones are
+    compacted. `advance` reports progress while an etcd file is converted. On RestoreError or
+    OSError, `data_dir` is unchanged.
     """
     # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
     building = os.path.join(data_dir, BUILDING)
@@ -110,7 +112,10 @@ def restore_snapshot(
         raise RestoreError(f"wal-dir {wal_dir} already contains a WAL")
     shutil.rmtree(building, ignore_errors=True)
     try:
-        copy_database(path, directories.backend, bump_revision, advance)
+        copy_database(path, directories.backend, advance)
+        if bump_revision:
+            with open_tables(directories.backend) as (environment, tables):
+                _bump_revision(environment, tables, bump_revision, seen_revision)
         asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
@@ -125,7 +130,7 @@ def restore_snapshot(
     sync_path(os.path.dirname(os.path.abspath(data_dir)))
 
 
-def copy_database(path: str, backend: str, bump_revision: int, advance: Advance) -> None:
+def copy_database(path: str, backend: str, advance: Advance) -> None:
     """Copy the database into `backend` as its first generation, without the old cluster's state.
 
     Raises ConversionError, CorruptionError, NewerFormat, lmdb.Error or OSError.
@@ -137,8 +142,6 @@ def copy_database(path: str, backend: str, bump_revision: int, advance: Advance)
             rewrite(path, data)
         with open_tables(backend) as (environment, tables):
             drop_cluster_state(environment, tables)
-            if bump_revision:
-                _bump_revision(environment, tables, bump_revision)
 
 
 @contextlib.contextmanager
@@ -195,7 +198,7 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
         writes.write(CLUSTER, past_rows(old[CLUSTER], old[MEMBERS]))
 
 
-def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> None:
+def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int, seen: int) -> None:
     """Raise the current revision, and schedule a compaction at the new one.
 
     The old cluster may have acknowledged writes after the snapshot. Clients that saw those
@@ -204,7 +207,7 @@ def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int) -> 
     """
     current, _ = stored_revisions(environment, tables)
     with tables.transaction() as writes:
-        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(current + bump)})
+        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(max(current, seen) + bump)})
 
 
 def stored_revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tuple[int, int]:

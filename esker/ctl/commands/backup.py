@@ -6,10 +6,12 @@ import logging
 import os
 import shlex
 import signal
+import socket
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import NoReturn
 from urllib.parse import urlsplit
 
@@ -42,6 +44,7 @@ from esker.backup.rebuild import (
 from esker.backup.replay import replay_tail
 from esker.backup.shipper import Shipper
 from esker.backup.status import Status
+from esker.client.settings import Settings
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
@@ -61,6 +64,7 @@ from esker.ctl.progress import TERMINAL
 from esker.node.runtime.durations import human_duration
 from esker.node.storage.restore import RestoreError
 from esker.objects.quoting import quoted
+from esker.raft.net.sockets import dual_stack_socket
 
 PROBE_SECONDS = 2.0
 """The default timeout of `run`, after which it tries the next member."""
@@ -93,9 +97,16 @@ def backup() -> None:
 @click.option("--snapshot-interval", type=Duration(), default="1h", help="between snapshots [1h]")
 @click.option("--retention", type=Duration(), default="24h", help="how far back to keep [24h]")
 @click.option("--listen-metrics", default="", help="HOST:PORT to serve /metrics on")
+@click.option(
+    "--listen-restore", default="", help="HOST:PORT at which members with a cluster spec restore"
+)
 @until_interrupted
 def run(
-    args: Sequence[str], snapshot_interval: float, retention: float, listen_metrics: str
+    args: Sequence[str],
+    snapshot_interval: float,
+    retention: float,
+    listen_metrics: str,
+    listen_restore: str,
 ) -> None:
     """Ship all changes every second, and snapshots periodically: backup run <destination>.
 
@@ -107,6 +118,8 @@ def run(
     client, status = new_client(no_deadline=True), Status()
     if listen_metrics:
         _serve_metrics(listen_metrics, status)
+    if listen_restore:
+        _serve_snapshots(listen_restore, args[0], client.settings)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     logging.getLogger("esker").setLevel(logging.INFO)
     keeper = Keeper(client, destination, status, interval=snapshot_interval, retention=retention)
@@ -134,12 +147,29 @@ def _serve_metrics(address: str, collector: object) -> None:
     registry.register(collector)  # type: ignore[arg-type]
     ProcessCollector(registry=registry)
     try:
-        parts = urlsplit(f"//{address.removeprefix('http://')}")
-        if not parts.port:
-            raise ValueError("expected HOST:PORT")
-        start_http_server(parts.port, parts.hostname or "0.0.0.0", registry)
+        host, port = _host_and_port(address)
+        start_http_server(port, host, registry)
     except (OSError, ValueError) as error:
         fail(f"cannot serve metrics on {address}: {error}", BAD_ARGUMENTS)
+
+
+def _serve_snapshots(address: str, destination: str, settings: Settings) -> None:
+    from esker.backup.serving import SnapshotServer  # aiohttp is slow to import.
+
+    try:
+        server, (host, port) = SnapshotServer(destination, settings), _host_and_port(address)
+        listener = dual_stack_socket(host, port) or socket.create_server((host, port))
+    except (OSError, ValueError) as error:
+        fail(f"cannot serve snapshots on {address}: {error}", BAD_ARGUMENTS)
+    serve = partial(server.run, listener)
+    threading.Thread(target=_exit_on_error, args=[serve], daemon=True).start()
+
+
+def _host_and_port(address: str) -> tuple[str, int]:
+    parts = urlsplit(f"//{address.removeprefix('http://')}")
+    if not parts.port:
+        raise ValueError("expected HOST:PORT")
+    return parts.hostname or "0.0.0.0", parts.port
 
 
 @backup.command("list")

@@ -48,7 +48,7 @@ class SnapshotSource:
         try:
             # Opening rejects a truncated file, which LMDB would read past the end of.
             with open_source(path), TERMINAL.counting("copy", in_bytes=True) as progress:
-                copy_database(path, copy, 0, progress.advance)
+                copy_database(path, copy, progress.advance)
             self._backend = open_copy(copy)
             self._store = store = Store(self._backend)
             with TERMINAL.waiting("Indexing the keys"):

@@ -563,7 +563,7 @@ def test_which_clusters_stop_for_an_unknown_member_with_etcds_files(
 
 
 GO_AHEAD = {Reason.INTACT, Reason.NEW, Reason.REPLACED, Reason.SEAT_UNUSED}
-GO_AHEAD |= {Reason.ETCD_ADOPTED, Reason.ETCD_NEWEST}
+GO_AHEAD |= {Reason.ETCD_ADOPTED, Reason.ETCD_NEWEST, Reason.REQUESTED}
 
 
 @pytest.mark.parametrize("reason", Reason)

@@ -32,7 +32,7 @@ def test_no_full_pipe_blocks_the_others(new_loop: Any) -> None:
 
 def test_a_child_may_exit_without_reading(new_loop: Any) -> None:
     ended = run(new_loop, run_child(("sh", "-c", "exit 7"), stdin=MEGABYTE))
-    assert ended == Exit(7, b"", "exit status 7")
+    assert (ended, ended.reason) == (Exit(7, b"", ""), "exit status 7")
 
 
 def test_canceling_kills_the_child(new_loop: Any) -> None:

@@ -1,0 +1,108 @@
+"""What a starting member decides if it has a cluster spec. These rules precede those of `decide`.
+
+    the spec requests a recovery ──► every member stops and waits
+                                     one forces or restores a cluster of its own
+                                     the others offer it new IDs, and join as in a scale-up
+
+A member records a recovery when it carries it out, or joins a cluster that has recorded it. That
+makes a request happen once, and is the only license to give up the files of another cluster.
+"""
+
+from __future__ import annotations
+
+from esker.node.membership.decision import Action, Decision, Reason, decide
+from esker.node.membership.facts import (
+    Cluster,
+    Condition,
+    Directory,
+    Flags,
+    Heard,
+    are_different_tokens,
+    clusters_in,
+)
+from esker.node.membership.spec import Recovery
+
+SILENCE_SECONDS = 10.0
+"""How long a recovery waits for a silent member, which may be restarting with more recent data."""
+
+
+def decide_by_spec(
+    flags: Flags, recovery: Recovery | None, directory: Directory, heard: Heard
+) -> Decision:
+    """Like `decide`. The peers in `flags` are the other members in the spec."""
+    if directory.condition in (Condition.RESTORING, Condition.TAKEN, Condition.ETCD):
+        return decide(flags, directory, heard)
+    files = directory.state
+    peers = filter(None, map(heard.at, flags.peers.values()))
+    related = [state for state in peers if not are_different_tokens(flags.token, state.token)]
+    missed = {request for state in related for request in state.recoveries} - {*files.recoveries}
+    if recovery and recovery.request not in (*files.recoveries, *missed):
+        return _recover(flags, recovery, directory, heard)
+    is_superseded = bool(missed) and not directory.is_empty
+    for cluster in clusters_in(report for report in heard.reports if report.state in related):
+        if not missed.issubset(cluster.state.recoveries):
+            continue
+        if is_superseded or _is_outside(flags, directory, cluster):
+            return _with_new_id(flags, heard, cluster)
+    if is_superseded:
+        return Decision(Action.WAIT, Reason.RECOVERED)
+    return decide(flags, directory, heard)
+
+
+def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:
+    """Whether this member has never been in `cluster`, or was removed from it."""
+    files = directory.state
+    if directory.condition is Condition.DIVERGED:
+        return False
+    if not files.cluster:
+        return cluster.seat_of(flags) is None
+    is_current = files.is_same_cluster(cluster.state) and cluster.state.index >= files.index
+    return is_current and cluster.get(files.member) is None
+
+
+def _with_new_id(flags: Flags, heard: Heard, cluster: Cluster) -> Decision:
+    seat = cluster.seat_of(flags)
+    if seat is None:
+        return Decision(Action.REPLACE, Reason.NOT_ADDED, cluster)
+    if heard.new_id == seat.ID:
+        return Decision(Action.JOIN, Reason.REPLACED, cluster, seat)
+    if not flags.may_repair:
+        return Decision(Action.EXIT, Reason.NO_REPAIR, cluster, seat)
+    return Decision(Action.REPLACE, Reason.SEAT_USED, cluster, seat)
+
+
+def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Heard) -> Decision:
+    files, has_data = directory.state, directory.can_be_forced
+    # The members in the files count too, since the spec may have dropped them just now.
+    former = [each for each in files.members if each.name and flags.urls.isdisjoint(each.peerURLs)]
+    urls = {each.name: frozenset(each.peerURLs) for each in former} | dict(flags.peers)
+    peers = {name: heard.at(each) for name, each in urls.items()}
+
+    def decision(action: Action, reason: Reason, *names: str) -> Decision:
+        return Decision(action, reason, peers={n: urls[n] for n in names}, recovery=recovery)
+
+    def has_stopped(name: str) -> bool:
+        if state := peers[name]:
+            return state.awaits == recovery.request
+        # If this member was wiped, a silent one may be the only one to know that the restore was
+        # carried out long ago.
+        is_needed = recovery.snapshot and name in flags.peers
+        return not is_needed and heard.seconds >= SILENCE_SECONDS
+
+    if recovery.by != flags.name:
+        return decision(Action.WAIT, Reason.RECOVERING)
+    if missing := [name for name in peers if not has_stopped(name)]:
+        return decision(Action.WAIT, Reason.NOT_STOPPED, *missing)
+    if recovery.snapshot:
+        return decision(Action.RESTORE, Reason.REQUESTED)
+    logs = {
+        name: state.position.last
+        for name, state in peers.items()
+        if state and not state.is_damaged and (state.cluster == files.cluster or not has_data)
+    }
+    newest = max(logs, key=logs.__getitem__, default=None)
+    if newest and (not has_data or logs[newest] > files.position.last):
+        return decision(Action.WAIT, Reason.WRONG_SURVIVOR, newest)
+    if not has_data:
+        return decision(Action.WAIT, Reason.NO_SURVIVOR)
+    return decision(Action.FORCE, Reason.REQUESTED)

@@ -1,0 +1,181 @@
+"""Makes a running cluster's membership follow the cluster spec.
+
+    a listed process (`by_spec.py`)         the leader
+      offers a new ID                 ◄──   asks at each listed URL that is no member's
+      sees its new ID listed          ◄──   adds it as a learner, one at a time
+      joins like any new member             promotes it once it has caught up
+
+The leader then removes the members that are not listed. It does the asking, so a process that is
+not in the spec cannot add itself. Every change has to pass the checks of `reconfigure.py`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from esker.node.api import errors
+from esker.node.api.messages import Member
+from esker.node.api.status import status_of
+from esker.node.apply.members import Members, urls_of
+from esker.node.apply.requests import CLUSTER
+from esker.node.membership.peers import Description
+from esker.node.membership.reconfigure import MemberChanges
+from esker.node.membership.spec import Spec, SpecSource
+from esker.node.membership.survey import ask
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.feature import Feature
+from esker.raft.net.discovery import Discovery
+from esker.raft.net.throttle import ThrottledWarnings
+from esker.raft.net.transport import Transport
+
+log = logging.getLogger("esker.spec")
+
+STEP_SECONDS = 0.5
+LEAVE_SECONDS = 50.0
+"""How long a departing member waits for its removal. The chart's grace period is longer."""
+
+
+class Scaling(Feature):
+    """`description()` is this member's. `restart(reason)` is called if the spec requests a
+    recovery, which only a starting member can take part in.
+    """
+
+    def __init__(
+        self,
+        source: SpecSource,
+        consensus: Consensus,
+        members: Members,
+        changes: MemberChanges,
+        *,
+        transport: Transport,
+        discovery: Discovery,
+        description: Callable[[], Description],
+        restart: Callable[[str], None],
+    ) -> None:
+        self._source = source
+        self._consensus = consensus
+        self._members = members
+        self._changes = changes
+        self._transport = transport
+        self._discovery = discovery
+        self._description = description
+        self._restart = restart
+        self._now = asyncio.get_running_loop().time
+        self._warnings = ThrottledWarnings(log, self._now)
+
+    async def run(self) -> None:
+        """Follow the spec until canceled."""
+        known = None
+        while True:
+            await self._source.poll()
+            spec = self._source.spec
+            if spec is not None and spec != known:
+                known = spec
+                self._check_recovery(spec)
+            if spec is not None and spec == self._source.latest and self._consensus.is_leader:
+                try:
+                    await self._add_next(spec)
+                    await self._remove_next(spec)
+                except errors.ApplyError as error:
+                    self._warnings.warn(f"cannot change the members yet: {status_of(error).text}")
+            await asyncio.sleep(STEP_SECONDS)
+
+    async def prepare_stop(self) -> None:
+        """Find out whether this member departs. If so, hand any leadership to one that stays."""
+        await self._source.refresh()
+        if (spec := self._source.latest) and self._own_if_unlisted(spec):
+            with suppress(errors.ApplyError):  # `leave` tries again.
+                await self._hand_over(spec)
+
+    async def leave(self) -> None:
+        """After `prepare_stop`: if the spec no longer lists this member, have it removed.
+
+        Kubernetes stops all departing pods at once, and the rest could be left without a quorum.
+        """
+        deadline = self._now() + LEAVE_SECONDS
+        while (spec := self._source.latest) and (own := self._own_if_unlisted(spec)):
+            try:
+                await self._remove(own, spec)
+            except errors.ApplyError as error:
+                if self._now() >= deadline:
+                    log.error(
+                        "stopping, although this member could not be removed. If the others have"
+                        " no quorum without it, list it in the cluster spec again, and start it",
+                        extra={"error": status_of(error).text},
+                    )
+                    return
+                await asyncio.sleep(STEP_SECONDS)
+
+    def _check_recovery(self, spec: Spec) -> None:
+        if spec.recovery is None:
+            return
+        if spec.recovery.request in self._description().recoveries:
+            log.info(
+                "the requested recovery has been carried out. To repeat it, append #2, then #3",
+                extra={"request": spec.recovery.request},
+            )
+        else:
+            self._restart(f"the cluster spec requests a recovery ({spec.recovery.request})")
+
+    async def _add_next(self, spec: Spec) -> None:
+        members = self._members.list()
+        for member in members:
+            if member.isLearner and _is_listed(member, spec) and self._is_connected(member):
+                with suppress(errors.LearnerNotReady):
+                    await self._changes.promote(member.ID, CLUSTER)
+                    log.info("promoted a member", extra=_fields(member))
+                return
+        taken, own = urls_of(members), self._description()
+        wanted = {urls[0]: urls for urls in spec.members.values() if taken.isdisjoint(urls)}
+        for offer, url in await ask(self._discovery, wanted):
+            is_ours = (offer.cluster, offer.origin) == (own.cluster, own.origin)
+            if is_ours and offer.new_id and not offer.replaces:
+                learner = Member(offer.new_id, peerURLs=list(wanted[url]), isLearner=True)
+                await self._changes.admit(learner)
+                log.info("added a member as a learner", extra=_fields(learner))
+                return
+
+    async def _remove_next(self, spec: Spec) -> None:
+        """Wait until all listed members vote. A mistyped URL then costs no member."""
+        members = self._members.list()
+        voting = urls_of(member for member in members if not member.isLearner)
+        unlisted = [member for member in members if not _is_listed(member, spec)]
+        if unlisted and all(voting.intersection(urls) for urls in spec.members.values()):
+            # Those that are down come first, since the quorum may depend on the others.
+            await self._remove(min(unlisted, key=self._is_connected), spec)
+
+    async def _hand_over(self, spec: Spec) -> None:
+        if self._consensus.is_leader:
+            voters = [each for each in self._members.list() if not each.isLearner]
+            staying = [each for each in voters if _is_listed(each, spec)]
+            if not any(map(self._is_connected, staying)):
+                raise errors.Unhealthy
+            await self._consensus.transfer_leadership(max(staying, key=self._is_connected).ID)
+
+    async def _remove(self, member: Member, spec: Spec) -> None:
+        if self._consensus.member_id == member.ID:
+            await self._hand_over(spec)
+        with suppress(errors.MemberNotFound):  # The leader and the member itself both try.
+            await self._changes.remove(member.ID, CLUSTER)
+            log.info("removed a member that the cluster spec does not list", extra=_fields(member))
+
+    def _own_if_unlisted(self, spec: Spec) -> Member | None:
+        own = self._members.get(self._consensus.member_id)
+        return None if own is None or _is_listed(own, spec) else own
+
+    def _is_connected(self, member: Member) -> bool:
+        is_own = self._consensus.member_id == member.ID
+        return is_own or self._transport.active_since(member.ID) is not None
+
+
+def _is_listed(member: Member, spec: Spec) -> bool:
+    """A member that is listed under its name stays, even at another URL."""
+    listed = (url for urls in spec.members.values() for url in urls)
+    return member.name in spec.members or any(url in member.peerURLs for url in listed)
+
+
+def _fields(member: Member) -> dict[str, str]:
+    return {"member": f"{member.ID:x}", "peer": member.peerURLs[0]}

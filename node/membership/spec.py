@@ -1,0 +1,131 @@
+"""The cluster spec: the members that a cluster should have, and a recovery that it should undergo.
+
+It is opt-in (`--cluster-spec`). Every member polls the same document, a YAML file or a ConfigMap:
+
+    members: n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+    survivor: n2            # or
+    restore: /backups/snapshot.db
+
+`scaling.py` makes the membership follow the list. `by_spec.py` decides what a starting member does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from esker.node.config import values
+from esker.node.config.settings import NodeConfig
+from esker.node.net.kubernetes import CONFIG_MAP, ApiServer
+from esker.raft.net.throttle import ThrottledWarnings
+
+log = logging.getLogger("esker.spec")
+
+POLL_SECONDS = 2.0
+_KEYS = ("members", "survivor", "restore")
+
+
+class Recovery(NamedTuple):
+    """A request to rebuild the cluster from one member.
+
+    - `request`: what the spec says. Members record it, so that it is carried out only once. A
+      suffix such as `#2` makes it a new request.
+    - `by`: the name of the member that starts over alone.
+    - `snapshot`: the path or URL that it restores. If empty, it keeps its own data.
+    """
+
+    request: str
+    by: str
+    snapshot: str = ""
+
+
+class Spec(NamedTuple):
+    """`members` has the peer URLs by name, like `--initial-cluster`."""
+
+    members: dict[str, tuple[str, ...]]
+    recovery: Recovery | None = None
+
+
+def parse_spec(document: object) -> Spec:
+    """Raises ValueError unless `document` is a valid spec.
+
+    >>> parse_spec({"members": "a=http://a:2380", "survivor": "a#2"}).recovery
+    Recovery(request='survivor: a#2', by='a', snapshot='')
+    """
+    if not isinstance(document, dict) or not all(isinstance(v, str) for v in document.values()):
+        raise ValueError("expected lines of the form `key: value`")
+    if unknown := document.keys() - _KEYS:
+        raise ValueError(f"unknown key {min(unknown)!r}; the keys are {', '.join(_KEYS)}")
+    listing, survivor, restore = (" ".join(document.get(key, "").split()) for key in _KEYS)
+    members = values.cluster(listing)
+    if not members:
+        raise ValueError("it lists no members")
+    for url in values.duplicates([url for urls in members.values() for url in urls]):
+        raise ValueError(f"it lists {url} twice")
+    if survivor and restore:
+        raise ValueError("it has both a survivor and a restore; remove one")
+    if restore:
+        first = next(iter(members))
+        return Spec(members, Recovery(f"restore: {restore}", first, restore.partition("#")[0]))
+    if survivor:
+        if (name := survivor.partition("#")[0]) not in members:
+            raise ValueError(f"the survivor {name!r} is not among its members")
+        return Spec(members, Recovery(f"survivor: {survivor}", name))
+    return Spec(members)
+
+
+class SpecSource:
+    """Reads the spec that `--cluster-spec` names.
+
+    - `spec`: the version in force, or None until one has been read.
+    - `latest`: the version that was read last. It comes into force when it is read again, because
+      a file may have been half written.
+    - `addresses`: in Kubernetes, the current IP addresses of the members' host names.
+    """
+
+    def __init__(self, config: NodeConfig) -> None:
+        self.spec: Spec | None = None
+        self.latest: Spec | None = None
+        self.addresses: Mapping[str, str] = {}
+        self._place = config.cluster_spec
+        self._own_host = urlsplit(config.own_peer_urls[0]).hostname or ""
+        self._now: Callable[[], float] = asyncio.get_running_loop().time
+        self._warnings = ThrottledWarnings(log, self._now)
+        self._due_at = 0.0
+
+    async def poll(self) -> None:
+        """Call `refresh` if that is due."""
+        if self._now() >= self._due_at:
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """Read the spec. If it is unreadable or invalid, log that and keep the one in force."""
+        before = self.latest
+        try:
+            document, self.addresses = await asyncio.to_thread(self._read)
+            self.latest = parse_spec(document)
+        except (OSError, ValueError) as error:
+            self.latest, self.addresses = self.spec, {}
+            self._warnings.warn(
+                f"cannot use --cluster-spec {self._place}, so the cluster is neither scaled nor"
+                f" recovered: {error}"
+            )
+        if self.spec is None or self.latest == before:
+            self.spec = self.latest
+        self._due_at = self._now() + POLL_SECONDS
+
+    def _read(self) -> tuple[object, Mapping[str, str]]:
+        if self._place.startswith(CONFIG_MAP):
+            with ApiServer() as api:
+                data = api.config_map(self._place.removeprefix(CONFIG_MAP))
+                return data, api.pod_addresses(self._own_host.partition(".")[2])
+        import yaml
+
+        try:
+            with open(self._place, encoding="utf-8") as file:
+                return yaml.load(file, Loader=yaml.BaseLoader), {}
+        except yaml.YAMLError as error:
+            raise ValueError(" ".join(str(error).split())) from error

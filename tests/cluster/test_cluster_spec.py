@@ -1,0 +1,383 @@
+"""Scaling and recovery by `--cluster-spec`, with a file in place of the chart's ConfigMap."""
+
+from __future__ import annotations
+
+import signal
+import ssl
+import urllib.error
+import urllib.request
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+from esker.launcher import initial_cluster
+from esker.node.runtime.failpoint import EXIT_CODE
+from tests.cluster.backups import BackupProcess
+from tests.cluster.certificates import Authority
+from tests.cluster.conftest import NewCluster
+from tests.cluster.harness import Cluster, Member, free_port, wait_until
+from tests.cluster.operating import save, says, wait_whole
+from tests.cluster.storage_faults import write
+from tests.cluster.test_auth import CHEAP, switch_on
+
+pytestmark = pytest.mark.timeout(240)
+
+
+class Managed:
+    """Five machines, of which the first `size` run a cluster that has `storage_faults.WRITES`."""
+
+    def __init__(self, cluster: Cluster, size: int) -> None:
+        self.cluster, self.machines = cluster, list(cluster)
+        self.path = cluster[0].directory.parent / "spec.yaml"
+        for member in self.machines:
+            del member.flags["initial-cluster"]
+            member.flags["cluster-spec"] = str(self.path)
+        self.specify(self.machines[:size])
+        write(cluster.start()[0], "")
+        cluster.wait_same_history()
+
+    def specify(self, members: Iterable[Member] = (), **more: object) -> None:
+        self.cluster.members = list(members) or self.cluster.members
+        lines = {"members": initial_cluster(self.cluster), **more}
+        self.path.write_text("".join(f"{key}: '{value}'\n" for key, value in lines.items()))
+
+    def scale(self, size: int) -> None:
+        """Do what Kubernetes does: start or stop all the pods in question at once."""
+        departing = self.cluster.members[size:]
+        self.specify(self.machines[:size])
+        for member in departing:
+            if member.running:
+                member.send_signal(signal.SIGTERM)
+        for member in self.cluster:
+            if not member.running:
+                member.start()
+        wait_whole(self.cluster)
+        for member in departing:
+            assert member.wait_exit() in (0, -signal.SIGKILL)
+
+    def lose(self, *members: Member) -> None:
+        for member in members:
+            member.kill()
+        for member in members:
+            member.wipe()
+            member.start()
+
+    def restart(self) -> None:
+        for member in self.cluster:
+            member.kill()
+        self.cluster.start()
+
+
+@pytest.fixture
+def manage(new_cluster: NewCluster, request: pytest.FixtureRequest):
+    def start(size: int, **flags: object) -> Managed:
+        cluster = new_cluster(5, **flags)
+        machines = list(cluster)
+        request.addfinalizer(lambda: setattr(cluster, "members", machines))
+        return Managed(cluster, size)
+
+    return start
+
+
+def value_of(member: Member, key: bytes) -> bytes | None:
+    found = member.client.get(key)
+    return found.value if found else None
+
+
+def wait_recovered(cluster: Cluster, request: str) -> None:
+    def has_recorded(member: Member) -> bool:
+        record = member.data_dir / "member/RECOVERIES"
+        return record.exists() and request in record.read_text()
+
+    wait_until("all have recorded the request", lambda: all(map(has_recorded, cluster)), 90)
+    wait_whole(cluster)
+
+
+# -- scaling
+
+
+def test_from_one_member_to_three_and_back_with_authentication(manage) -> None:
+    managed = manage(1, **CHEAP)
+    switch_on(managed.cluster)
+    first = managed.cluster[0]
+
+    def voters() -> int:
+        return sum("isLearner" not in each for each in first.client.members())
+
+    managed.specify(managed.machines[:3])
+    for member in managed.machines[1:3]:
+        member.start()
+    wait_until("three vote", lambda: voters() == 3, 60)
+    managed.specify([first])
+    for member in managed.machines[1:3]:
+        member.send_signal(signal.SIGTERM)
+    assert [member.wait_exit(60) for member in managed.machines[1:3]] == [0, 0]
+    assert voters() == 1
+    first.client.put(b"alone", b"again")
+
+
+def test_members_return_with_the_files_that_they_had_when_they_left(manage) -> None:
+    managed = manage(5)
+    leader, last = managed.cluster.wait_leader(), managed.machines[-1]
+    if leader is not last:
+        leader.client.call("maintenance/transfer-leadership", {"targetID": last.id})
+    managed.scale(1)
+    managed.scale(5)
+    assert all(
+        list(member.data_dir.glob("member/wal.damaged-*")) for member in managed.machines[1:]
+    )
+    assert not any(
+        "repair" in member.log().replace("esker.repair", "") for member in managed.cluster
+    )
+
+
+def test_members_that_are_down_are_removed_and_can_return(manage) -> None:
+    managed = manage(5)
+    for member in managed.machines[3:]:
+        member.kill()
+    managed.scale(3)
+    managed.machines[2].kill()
+    managed.scale(1)
+    managed.scale(3)
+
+
+def test_a_member_that_is_still_listed_stays_a_member_when_it_stops(manage) -> None:
+    cluster = manage(3).cluster
+    ids = [member.id for member in cluster]
+    assert [member.stop() for member in cluster] == [0, 0, 0]
+    assert [member.id for member in cluster.start()] == ids
+
+
+def test_a_stray_process_is_not_added(manage, new_cluster: NewCluster, tmp_path: Path) -> None:
+    """Neither to a cluster without a spec, nor to one whose spec does not list it."""
+    clusters = manage(1).cluster, new_cluster(1).start()
+    for cluster in clusters:
+        stray, spec = Member("stray", cluster[0].directory / "stray"), tmp_path / "stray.yaml"
+        spec.write_text(f"members: {initial_cluster([*cluster, stray])}")
+        stray.flags = {"cluster-spec": str(spec), "initial-cluster-token": "test"}
+        stray.start()
+        try:
+            says(stray, "Its leader adds the members in the cluster spec")
+            assert len(cluster[0].client.members()) == 1
+        finally:
+            stray.end()
+
+
+def test_a_wrong_spec_changes_nothing(manage) -> None:
+    managed = manage(3)
+    leader = managed.cluster.wait_leader()
+    managed.path.write_text("members: [")
+    says(leader, "cannot use --cluster-spec")
+    # It drops two members, and lists one that never starts. Another does, so the spec is in force.
+    stranger = managed.machines[3]
+    managed.path.write_text(f"members: {initial_cluster([stranger, leader, managed.machines[4]])}")
+    stranger.start()
+    wait_until("it has been promoted", lambda: "promoted a member" in leader.log(), 60)
+    says(stranger, "ready to serve")
+    assert len(leader.client.members()) == 4
+
+
+def test_founders_follow_a_spec_that_changes_while_they_wait(new_cluster: NewCluster) -> None:
+    cluster = new_cluster(3)
+    spec = cluster[0].directory / "spec.yaml"
+    spec.write_text(f"members: {initial_cluster(cluster)}")
+    cluster[0].flags["cluster-spec"] = str(spec)
+    cluster[0].start()
+    says(cluster[0], "waiting for the other initial members")
+    spec.write_text(f"members: {initial_cluster([cluster[0]])}")
+    cluster[0].wait_healthy()
+
+
+def test_without_a_usable_spec_only_the_flags_count(new_cluster: NewCluster) -> None:
+    member = new_cluster(1, cluster_spec="missing.yaml").start()[0]
+    assert member.stop() == 0
+    member.wipe()
+    del member.flags["initial-cluster"]
+    member.start()
+    assert member.wait_exit() == 1
+    says(member, "there is no --initial-cluster either")
+
+
+# -- lost quorum
+
+
+def test_a_survivor_rebuilds_the_cluster_once(manage) -> None:
+    managed = manage(3)
+    first, survivor, third = cluster = managed.cluster
+    managed.lose(first, third)
+    assert "as the survivor in the cluster spec" in says(first, "no leader has replaced")
+
+    managed.specify(survivor=first.name)
+    says(first, f"but {survivor.name} has more recent data")
+    managed.specify(survivor=survivor.name)
+    wait_recovered(cluster, "survivor: n2")
+
+    # The request stays, and the survivor's own record is lost.
+    managed.lose(survivor)
+    wait_whole(cluster)
+    managed.restart()
+    assert survivor.log().count("forced a new one-member cluster") == 1
+
+    managed.lose(first, third)
+    managed.specify(survivor=f"{survivor.name}#2")
+    wait_recovered(cluster, "survivor: n2#2")
+
+
+def test_lost_members_return_with_their_old_files(manage) -> None:
+    managed = manage(3)
+    survivor, *lost = cluster = managed.cluster
+    for member in lost:
+        member.kill()
+    managed.specify(survivor=survivor.name)
+    says(survivor, "forced a new one-member cluster")
+    survivor.wait_healthy()
+    survivor.client.put(b"after", b"the recovery")
+    managed.specify()
+    for member in lost:
+        member.start()
+    wait_recovered(cluster, "survivor: n1")
+    assert [value_of(member, b"after") for member in lost] == [b"the recovery"] * 2
+
+
+def test_a_survivor_that_lags_is_not_forced(manage) -> None:
+    managed = manage(3)
+    lagging, *others = cluster = managed.cluster
+    lagging.stop()
+    others[0].wait_healthy()
+    others[0].client.put(b"only", b"on the others")
+    managed.specify(survivor=lagging.name)
+    for member in others:
+        says(member, "waiting for a recovery")
+    lagging.start()
+    says(lagging, "has more recent data")
+    managed.specify()
+    wait_whole(cluster)
+    assert value_of(lagging, b"only") == b"on the others"
+
+
+# -- restores
+
+
+def test_a_restore_happens_once(manage) -> None:
+    managed = manage(3)
+    first, *others = cluster = managed.cluster
+    snapshot = save(first)
+    first.client.put(b"color", b"wrong")
+    managed.specify(restore=snapshot)
+    wait_recovered(cluster, str(snapshot))
+    assert value_of(first, b"color") is None
+    first.client.put(b"color", b"right")
+
+    # Only the others know that the request was carried out, and they are silent.
+    for member in others:
+        member.kill()
+    managed.lose(first)
+    says(first, "waiting for the other members to stop")
+    cluster.start()
+    wait_whole(cluster)
+    assert value_of(first, b"color") == b"right"
+    assert first.log().count("restoring a snapshot") == 1
+
+
+def test_a_repeated_restore_does_not_reuse_revisions(manage) -> None:
+    managed = manage(1)
+    member, revisions = managed.cluster[0], []
+    snapshot = save(member)
+    for request in (snapshot, f"{snapshot}#2"):
+        managed.specify(restore=request)
+        wait_recovered(managed.cluster, str(request))
+        revisions.append(int(member.client.status()["header"]["revision"]))
+    assert revisions[1] - revisions[0] >= 10**9 <= revisions[0]
+    managed.specify(restore=snapshot)  # As by `helm rollback`.
+    wait_until("it has read that", lambda: member.log().count("has been carried out") == 3)
+    assert member.log().count("restoring a snapshot") == 2
+
+
+def test_a_failed_restore_changes_nothing(manage) -> None:
+    managed = manage(3)
+    first = managed.cluster[0]
+    snapshot, ids = save(first), [member.id for member in managed.cluster]
+    snapshot.write_bytes(snapshot.read_bytes()[:-1])
+    managed.specify(restore=snapshot)
+    says(first, "is not a complete snapshot")
+    managed.specify()
+    wait_whole(managed.cluster)
+    assert [member.id for member in managed.cluster] == ids
+
+
+@pytest.mark.parametrize("key", ["survivor", "restore"])
+def test_a_crash_repeats_the_recovery(manage, key: str) -> None:
+    managed = manage(3)
+    first = managed.cluster.wait_leader()
+    managed.specify(sorted(managed.cluster, key=lambda member: member is not first))
+    request = first.name if key == "survivor" else save(first)
+    for member in managed.cluster:
+        member.kill()
+    managed.specify(**{key: request})
+    for member in managed.cluster:
+        member.start(failpoints="recovery.before_record=exit")
+    assert first.wait_exit(60) == EXIT_CODE
+    first.start()
+    wait_recovered(managed.cluster, str(request))
+
+
+def test_a_restore_with_a_separate_wal(new_cluster: NewCluster, tmp_path: Path) -> None:
+    managed = Managed(new_cluster(1, wal_dir=tmp_path / "wal"), 1)
+    managed.specify(restore=save(managed.cluster[0]))
+    wait_recovered(managed.cluster, "restore: ")
+    assert sorted(path.name for path in (tmp_path / "wal").iterdir()) == ["wal", "wal.damaged-1"]
+
+
+def test_a_restore_from_the_backup_after_all_data_is_lost(manage, tmp_path: Path) -> None:
+    managed, address = manage(3), f"127.0.0.1:{free_port()}"
+    first, url = managed.cluster[0], f"http://{address}/snapshot"
+    flag = f"--listen-restore={address}"
+    with BackupProcess(tmp_path / "backup", managed.cluster.endpoints, tmp_path / "log", flag) as b:
+        b.wait_for(first.client.put(b"last", b"write"))
+        managed.lose(*managed.cluster)
+        managed.cluster.wait_healthy()
+        b.wait_for(first.client.put(b"new", b"history"))
+        managed.specify(restore=url)
+        generation = says(first, "2 histories").split("--generation ")[1].split("\\n")[0]
+        managed.specify(restore=f"{url}?generation={generation.split()[0]}")
+        wait_recovered(managed.cluster, "generation=")
+    assert (value_of(first, b"last"), value_of(first, b"new")) == (b"write", None)
+
+
+def status_of(url: str, **options: object) -> int:
+    try:
+        with urllib.request.urlopen(url, timeout=30, **options) as response:
+            return response.status
+    except urllib.error.HTTPError as error:
+        error.close()
+        return error.code
+
+
+def test_the_backup_serves_only_members(tmp_path: Path) -> None:
+    """409 means that the caller was admitted, and that the backup is empty."""
+    address = f"127.0.0.1:{free_port()}"
+    for host, expected in (("127.0.0.2", 403), ("127.0.0.1", 409)):
+        at, flag = f"{host}:{free_port()}", f"--listen-restore={address}"
+        with BackupProcess(tmp_path / "backup", at, tmp_path / "log", flag):
+            wait_until("it listens", lambda: status_of(f"http://{address}/snapshot") > 0)
+            assert status_of(f"http://{address}/snapshot") == expected
+
+
+def test_with_tls_the_backup_serves_only_members(tmp_path: Path) -> None:
+    authority, address = Authority(tmp_path), f"127.0.0.1:{free_port()}"
+    own, client = authority.issue("member", host="*.peers.test"), authority.issue("client")
+    flags = f"--cacert={authority.certificate}", f"--cert={own[0]}", f"--key={own[1]}"
+
+    def status(*pair: Path) -> int:
+        context = ssl.create_default_context(cafile=authority.certificate)
+        if pair:
+            context.load_cert_chain(*pair)
+        return status_of(f"https://{address}/snapshot", context=context)
+
+    at = "https://n1.peers.test:2379"
+    with BackupProcess(tmp_path / "b", at, tmp_path / "log", f"--listen-restore={address}", *flags):
+        wait_until("it listens", lambda: status(*own) > 0)
+        assert (status(*own), status(*client)) == (409, 403)
+        with pytest.raises(OSError):
+            status()

@@ -1,0 +1,151 @@
+"""The rules for a member with a cluster spec, case by case."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from esker.node.membership.by_spec import decide_by_spec
+from esker.node.membership.decision import Action, Decision, Reason
+from esker.node.membership.facts import Condition, Directory, Heard, Report
+from esker.node.membership.peers import Description
+from esker.node.membership.spec import Recovery, parse_spec
+from esker.node.membership.survey import announcement
+from esker.raft.core.types import Position
+from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
+
+SURVIVOR, RESTORE = Recovery("survivor: n1", "n1"), Recovery("restore: x", "n1", "x")
+N1, N2, N3 = real_state("n1").members
+NEW_ID = 77
+
+
+def files(name: str, kind: str = "intact", **changes: Any) -> Directory:
+    if kind == "diverged":
+        return Directory(Condition.DIVERGED, Description(0, [], **changes))
+    directory = directory_of(name, kind)
+    return directory._replace(state=replace(directory.state, **changes))
+
+
+def decide(
+    name: str,
+    directory: Directory,
+    recovery: Recovery | None = None,
+    seconds: float = inf,
+    **peers: Description,
+) -> Decision:
+    heard = Heard([Report(state, url(peer)) for peer, state in peers.items()], seconds)
+    flags = flags_of(name, "all members")
+    return decide_by_spec(flags, recovery, directory, heard._replace(new_id=NEW_ID))
+
+
+def stopped(name: str, directory: Directory, recovery: Recovery) -> Description:
+    decision = decide(name, directory, recovery)
+    assert decision.reason is Reason.RECOVERING
+    return announcement(flags_of(name, "all members"), directory, decision, Heard())
+
+
+def alone(**changes: Any) -> Description:
+    """n1 as the only member of its cluster."""
+    return replace(
+        real_state("n1"), **{"members": [N1], "index": 200, "has_leader": True} | changes
+    )
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "reason"),
+    [
+        (files("n1"), files("n2"), Reason.REQUESTED),
+        (files("n1"), files("n2", "empty"), Reason.REQUESTED),
+        (files("n1"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
+        (files("n1"), files("n2", members=[], position=Position(1, 1, 1)), Reason.REQUESTED),
+        (files("n1"), files("n2", cluster=5, position=Position(1, 1, 1)), Reason.REQUESTED),
+        (files("n1", "empty"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
+        (files("n1", "damaged"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
+        (files("n1", "empty"), files("n2", "empty"), Reason.NO_SURVIVOR),
+        (files("n1", members=[N2, N3]), files("n2", "damaged"), Reason.NO_SURVIVOR),
+    ],
+    ids=[
+        *("equal", "other empty", "behind", "other has only a floor", "other is foreign"),
+        *("empty", "damaged", "both empty", "removed"),
+    ],
+)
+def test_who_may_be_the_survivor(own: Directory, other: Directory, reason: Reason) -> None:
+    assert decide("n1", own, SURVIVOR, n2=stopped("n2", other, SURVIVOR)).reason is reason
+
+
+@pytest.mark.parametrize("recovery", [SURVIVOR, RESTORE])
+def test_a_recovery_waits_for_members_that_are_running_or_restarting(recovery: Recovery) -> None:
+    n2 = stopped("n2", files("n2"), recovery)
+    for decision in (
+        decide("n1", files("n1"), recovery, n2=n2, n3=real_state("n3")),
+        decide("n1", files("n1"), recovery, n2=n2, n3=replace(n2, awaits="another request")),
+        decide("n1", files("n1"), recovery, 1.0, n2=n2),
+    ):
+        assert (decision.reason, list(decision.peers)) == (Reason.NOT_STOPPED, ["n3"])
+
+
+def test_a_recovery_waits_for_a_running_member_that_the_spec_has_dropped() -> None:
+    heard = Heard([Report(real_state("n2"), url("n2"))], inf)
+    decision = decide_by_spec(flags_of("n1", "only itself"), SURVIVOR, files("n1"), heard)
+    assert (decision.reason, list(decision.peers)) == (Reason.NOT_STOPPED, ["n2"])
+
+
+def test_only_a_survivor_goes_on_without_a_silent_member() -> None:
+    actions = [decide("n1", files("n1"), recovery).action for recovery in (SURVIVOR, RESTORE)]
+    assert actions == [Action.FORCE, Action.WAIT]
+
+
+def test_a_member_that_waits_for_a_recovery_helps_nobody_to_found_a_cluster() -> None:
+    n2, n3 = (stopped(name, files(name, "empty"), RESTORE) for name in ("n2", "n3"))
+    assert decide("n1", files("n1", "empty"), n2=n2, n3=n3).reason is Reason.MISSING_PEERS
+
+
+@pytest.mark.parametrize("recovery", [RESTORE, None], ids=["still requested", "withdrawn"])
+@pytest.mark.parametrize("kind", ["intact", "damaged", "diverged"])
+def test_files_from_before_a_recovery_are_never_served(kind: str, recovery: Recovery) -> None:
+    old, record = files("n2", kind), [RESTORE.request]
+    starting = Description(0, [], recoveries=record)
+    running = alone(cluster=5, origin=5, recoveries=record)
+    seated = replace(running, members=[N1, replace(N2, ID=NEW_ID, name="")])
+    reasons = [decide("n2", old, recovery, n1=n1).reason for n1 in (starting, running, seated)]
+    assert reasons == [Reason.RECOVERED, Reason.NOT_ADDED, Reason.REPLACED]
+
+
+@pytest.mark.parametrize(
+    ("own", "cluster", "is_offered"),
+    [
+        pytest.param(files("n2", "empty"), alone(), True, id="new"),
+        pytest.param(files("n2"), alone(), True, id="removed while it was down"),
+        pytest.param(files("n2", "damaged"), alone(), True, id="removed and damaged"),
+        pytest.param(files("n2"), alone(index=50), False, id="the peer is behind"),
+        pytest.param(files("n2"), alone(origin=5), False, id="the peer was founded anew"),
+        pytest.param(files("n2", "another cluster's"), alone(), False, id="a wrong volume"),
+        pytest.param(files("n2", "diverged"), alone(), False, id="the only copy of some writes"),
+        pytest.param(files("n2"), alone(token="x", recoveries=["r"]), False, id="another token"),
+    ],
+)
+def test_which_files_may_be_given_up(
+    own: Directory, cluster: Description, is_offered: bool
+) -> None:
+    assert (decide("n2", own, n1=cluster).action is Action.REPLACE) == is_offered
+
+
+@pytest.mark.parametrize(
+    ("document", "error"),
+    [
+        (None, "key: value"),
+        ({"members": ["a"]}, "key: value"),
+        ({}, "lists no members"),
+        ({"member": "a=http://a:1"}, "unknown key 'member'"),
+        ({"members": "a"}, "name=url"),
+        ({"members": "a=http://a:1,b=http://a:1"}, "twice"),
+        ({"members": "a=http://a:1", "survivor": "b"}, "not among its members"),
+        ({"members": "a=http://a:1", "survivor": "a", "restore": "x"}, "remove one"),
+    ],
+)
+def test_an_invalid_spec(document: object, error: str) -> None:
+    with pytest.raises(ValueError, match=error):
+        parse_spec(document)
