@@ -1,4 +1,5 @@
 # One esker member. BASE_IMAGE can be any Debian image with Python 3.11, venv and ca-certificates.
+# `--target kubeadm` builds the variant that takes the place of kubeadm's etcd image.
 ARG BASE_IMAGE=python:3.11-slim
 
 FROM ${BASE_IMAGE} AS packages
@@ -27,13 +28,20 @@ RUN groupadd --gid 2379 esker \
 COPY cluster-configs/image-files.sh /usr/src/
 RUN sh /usr/src/image-files.sh /image
 
-FROM scratch
+FROM scratch AS files
 COPY --from=build /image /
+ENV PATH=/opt/esker/bin:/usr/local/bin:/usr/bin:/bin
+
+# Like etcd's image, it runs as root and sets no flag: kubeadm's directories and keys belong to root.
+FROM files AS kubeadm
+EXPOSE 2379 2380
+CMD ["etcd"]
+
+FROM files
 RUN chown esker:esker /var/lib/esker
 USER esker
 WORKDIR /var/lib/esker
-ENV PATH=/opt/esker/bin:/usr/local/bin:/usr/bin:/bin \
-    ETCD_DATA_DIR=/var/lib/esker/data \
+ENV ETCD_DATA_DIR=/var/lib/esker/data \
     ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
     ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379 \
     ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380

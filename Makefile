@@ -8,7 +8,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --e
 SEEDS ?= 300
 MINUTES ?= 15
 
-.PHONY: help demo run check format test system compat deploy compiled explore mutants coverage sim chaos soak bench site \
+.PHONY: help demo run check format test system compat deploy kubeadm compiled explore mutants coverage sim chaos soak bench site \
 	dist eskerctl docker constraints clean
 
 help:
@@ -50,6 +50,9 @@ compat: $(READY) ## etcd, its tools and clients, Kubernetes, Patroni and upgrade
 
 deploy: $(READY) ## the console, Docker, Helm, systemd, packages and the commands in the docs
 	VENV=$(VENV) .ci/tier deploy
+
+kubeadm: $(READY) ## the image and the chart in a kubeadm cluster, with failed writes and pauses
+	VENV=$(VENV) WORKERS=0 .ci/tier kubeadm
 
 compiled: $(READY) ## the compiled build: equal simulation traces, fuzzers, real processes
 	$(INSTALL) '.[fuzz]'

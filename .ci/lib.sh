@@ -143,3 +143,10 @@ install_deploy_tools() {
         debian debootstrap debootstrap && debian chromedriver chromium chromium-driver &&
         debian systemd-analyze systemd
 }
+
+# kubeadm comes with the API server.
+install_kubeadm_tools() {
+    conda kubeadm 'kubernetes-server>=1.31,<1.35' && conda kubectl kubernetes-client &&
+        conda helm kubernetes-helm && conda coredns coredns && debian debootstrap debootstrap &&
+        debian ip iproute2 && debian openssl openssl
+}

@@ -5,7 +5,8 @@ set -eu
 image=$1
 python=$(command -v python3)
 library=$(python3 -c 'import os; print(os.path.dirname(os.__file__))')
-programs=$(for name in sh cat chown cp df du env id ls mkdir mv rm sleep; do command -v "$name"; done)
+# `kubectl cp` needs tar.
+programs=$(for name in sh cat chown cp df du env id ls mkdir mv rm sleep tar; do command -v "$name"; done)
 
 # Parts of the standard library that a member does not use.
 cd "$library"
@@ -22,11 +23,15 @@ rm zstandard/_cffi.*
 find . -type f \( -name '*.c' -o -name '*.pxd' -o -name '*.pyi' -o -name '*.pyx' \) -delete
 cd /
 
-mkdir -p "$image/var/lib/esker" "$image/usr/bin"
+mkdir -p "$image/var/lib/esker" "$image/usr/bin" "$image/usr/local/bin"
 install -d -m 1777 "$image/tmp"
 ln -s usr/bin "$image/bin"
 cp -a --parents /opt/esker "$library" "$python"* /etc/ssl /etc/passwd /etc/group "$image"
 cp -L $programs "$image/usr/bin"
+# etcd's programs, at the paths that they have in its image.
+ln -s /opt/esker/bin/esker "$image/usr/local/bin/etcd"
+ln -s /opt/esker/bin/eskerctl "$image/usr/local/bin/etcdctl"
+ln -s /opt/esker/bin/eskerctl "$image/usr/local/bin/etcdutl"
 find /opt/esker "$library" -name '*.so*' -type f >/tmp/libraries
 # ldd prints "name => path (address)", or just the path for the dynamic loader.
 xargs ldd $programs "$python" </tmp/libraries 2>/dev/null |

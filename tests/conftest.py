@@ -17,9 +17,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 TESTS = Path(__file__).parent
-TIERS = ("gate", "system", "compat", "deploy")
+TIERS = ("gate", "system", "compat", "deploy", "kubeadm")
 FOLDER_TIERS = {
     TESTS / "cluster": "system",
+    TESTS / "kubeadm": "kubeadm",
     **{TESTS / name: "deploy" for name in ("browser", "docker", "docs", "helm", "package")},
 }
 """Folders without fast tests, and the default tier of their tests."""

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shlex
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from esker.node.membership.spec import Recovery, parse_spec
 from tests.cluster.harness import ROOT, Cluster
 from tests.cluster.kubernetes import ApiServer
-from tests.docs.pages import steps
 from tests.helm.chart import CHART, needs_helm, output, render
 
 PROGRAM = os.environ.get("KUBE_APISERVER", "")
@@ -31,9 +30,8 @@ async def wait_items(api: ApiServer, path: str, count: int) -> list[Any]:
 
 
 @pytest.mark.skipif(not PROGRAM, reason="KUBE_APISERVER does not name an API server")
-async def test_the_documented_commands(tmp_path: Path) -> None:
-    page = steps(ROOT / "docs/helm.md", "tests/helm/test_api_server.py")
-    install, upgrade, backup = (shlex.split(step.text) for step in page)
+async def test_a_restricted_namespace_admits_the_chart(tmp_path: Path) -> None:
+    upgrade = "helm", "upgrade", "esker", str(CHART), "--reuse-values"
     with Cluster(tmp_path, 1) as store:
         async with (
             ApiServer(PROGRAM, tmp_path / "api", [store.start()[0].client_url]) as api,
@@ -45,19 +43,18 @@ async def test_the_documented_commands(tmp_path: Path) -> None:
 
             restricted = {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
             assert (await api.decide("PATCH", NAMESPACE, {"metadata": restricted})).status == 200
-            await helm(*install)
+            await helm("helm", "install", "esker", str(CHART), "--set=image=esker")
             pods = await wait_items(api, f"{NAMESPACE}/pods", 3)
             names = [f"{pod['spec']['hostname']}.{pod['spec']['subdomain']}" for pod in pods]
             assert names == [f"esker-{number}.esker-peers" for number in range(3)]
             await wait_items(api, f"{NAMESPACE}/persistentvolumeclaims", 3)
 
-            await helm(*upgrade)
+            await helm(*upgrade, "--set=settings.quota-backend-bytes=4294967296")
             assert 'value: "4294967296"' in await helm("helm", "get", "manifest", "esker")
-            for change in ("replicas=5", "tls.secretName=tls"):
-                with pytest.raises(AssertionError, match="replicas cannot be changed, nor TLS"):
-                    await helm(*upgrade, f"--set={change}")
+            with pytest.raises(AssertionError, match="TLS cannot be turned on or off"):
+                await helm(*upgrade, "--set=tls.secretName=tls")
 
-            await helm(*backup)
+            await helm(*upgrade, "--set=backup.enabled=true")
             await wait_items(api, f"{NAMESPACE}/pods", 4)
             await wait_items(api, f"{NAMESPACE}/persistentvolumeclaims", 4)
 
@@ -79,6 +76,51 @@ def test_a_packaged_chart_has_the_alerts(tmp_path: Path) -> None:
     assert monitor["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}
 
 
+def test_scaling_and_recovery_restart_no_member() -> None:
+    common = "image=esker,tls.secretName=tls,backup.enabled=true"
+    changes = "replicas=1", "replicas=7", "survivor=esker-1", "restore.to=latest"
+    first, *others = (render(common, each)["StatefulSet", "esker"]["spec"] for each in changes)
+    assert all(each["template"] == first["template"] for each in others)
+
+
+URL = "http://esker-backup.default.svc:2383/snapshot?"
+
+
+@pytest.mark.parametrize(
+    ("values", "recovery"),
+    [
+        ("survivor=esker-1#2", Recovery("survivor: esker-1#2", "esker-1")),
+        ("restore.to=latest#2", Recovery(f"restore: {URL}#2", "esker-0", URL)),
+        (
+            "restore.to=1000000012,restore.generation=g,restore.oldAuth=true",
+            Recovery(
+                f"restore: {URL}to=1000000012&generation=g&old-auth=true",
+                "esker-0",
+                f"{URL}to=1000000012&generation=g&old-auth=true",
+            ),
+        ),
+    ],
+)
+def test_the_text_of_a_request_never_changes(values: str, recovery: Recovery) -> None:
+    """Members record it. After a change, upgrading the chart would repeat an old recovery."""
+    objects = render("image=esker,backup.enabled=true", values)
+    assert parse_spec(objects["ConfigMap", "esker"]["data"]).recovery == recovery
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ("replicas=2", "must be 1, 3, 5 or 7"),
+        ("survivor=esker-3", "must be one of esker-0, esker-1, esker-2"),
+        ("restore.to=latest", "needs backup.enabled"),
+        ("survivor=esker-1,restore.to=latest", "both set"),
+    ],
+)
+def test_wrong_values(values: str, error: str) -> None:
+    with pytest.raises(AssertionError, match=error):
+        render("image=esker", values)
+
+
 def test_the_backup_is_scraped_and_is_not_taken_for_a_member() -> None:
     objects = render("image=esker", "monitoring.serviceMonitor=true", S3.removeprefix("--set="))
     pod = objects["StatefulSet", "esker-backup"]["spec"]["template"]
@@ -86,6 +128,7 @@ def test_the_backup_is_scraped_and_is_not_taken_for_a_member() -> None:
     selecting = {
         (kind, name)
         for (kind, name), each in objects.items()
+        if "spec" in each
         if (selector := each["spec"]["selector"]).get("matchLabels", selector).items()
         <= pod["metadata"]["labels"].items()
     }

@@ -1,4 +1,7 @@
-"""The rendered pod spec, run as three Docker containers. `Pods` does the kubelet's part."""
+"""The rendered pod spec, run as three Docker containers. `Pods` does the kubelet's part.
+
+There is no Kubernetes API, so this also shows what members can do without their cluster spec.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ def image() -> Iterator[str]:
 class Pods:
     """The pods of a StatefulSet. Their volumes are directories under `root`; `tls` is shared."""
 
-    def __init__(self, stateful_set: Any, root: Path) -> None:
+    def __init__(self, objects: Any, name: str, root: Path) -> None:
+        stateful_set, self._spec = objects["StatefulSet", name], objects["ConfigMap", "esker"]
         self._domain = f"{stateful_set['spec']['serviceName']}.default.svc"
         self._pod = stateful_set["spec"]["template"]["spec"]
         (self._container,) = self._pod["containers"]
@@ -57,8 +61,12 @@ class Pods:
             *(f"--cap-drop={each}" for each in container["capabilities"]["drop"]),
             "--no-healthcheck",
         ]
+        for alias in self._pod.get("hostAliases", ()):
+            options += [f"--add-host={host}:{alias['ip']}" for host in alias["hostnames"]]
         for variable in self._container["env"]:
             value = variable.get("value", name).replace("$(ETCD_NAME)", name)
+            if reference := variable.get("valueFrom", {}).get("configMapKeyRef"):
+                value = self._spec["data"][reference["key"]]
             options.append(f"--env={variable['name']}={value}")
         for mount in self._container["volumeMounts"]:
             path = self._root / ("tls" if mount["name"] == "tls" else f"{mount['name']}-{name}")
@@ -122,7 +130,7 @@ def pods(objects: Any, tmp_path: Path) -> Iterator[Pods]:
     (tmp_path / "tls").mkdir()
     for file, name in zip(files, ("ca.crt", "tls.crt", "tls.key"), strict=True):
         file.rename(tmp_path / "tls" / name).chmod(0o440)
-    pods = Pods(objects["StatefulSet", "esker"], tmp_path)
+    pods = Pods(objects, "esker", tmp_path)
     output("docker", "network", "create", PREFIX)
     yield pods
     for name in NAMES:
@@ -165,7 +173,7 @@ def test_pods_form_a_cluster_and_survive_lost_volumes(pods: Pods) -> None:
 
 
 def test_the_backup_pod(pods: Pods, objects: Any, tmp_path: Path) -> None:
-    backup, name = Pods(objects["StatefulSet", "esker-backup"], tmp_path), "esker-backup-0"
+    backup, name = Pods(objects, "esker-backup", tmp_path), "esker-backup-0"
     try:
         backup.start(name)
         for member in NAMES:
@@ -180,3 +188,9 @@ def test_the_backup_pod(pods: Pods, objects: Any, tmp_path: Path) -> None:
     finally:
         print(backup.log(name))
         backup.delete(name)
+
+
+def test_the_wrong_image_for_kubeadm_says_so(image: str) -> None:
+    volume, command = "--tmpfs=/var/lib/etcd:mode=700", ("etcd", "--data-dir=/var/lib/etcd")
+    with pytest.raises(AssertionError, match=r"/var/lib/etcd: Permission denied.*--target kubeadm"):
+        output("docker", "run", "--rm", "--network=none", "--entrypoint=", volume, image, *command)

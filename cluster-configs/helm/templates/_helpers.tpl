@@ -40,7 +40,12 @@ capabilities:
 {{ include "esker.name" . }}-peers.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{/* A flag's value. YAML numbers arrive as floats, which would be printed as 4.294967296e+09. */}}
+{{/* The pods' host names, separated by commas. These are all that may ever exist, so that scaling restarts no pod. */}}
+{{- define "esker.hosts" -}}
+{{ range until 7 }}{{ if . }},{{ end }}{{ include "esker.name" $ }}-{{ . }}.{{ include "esker.domain" $ }}{{ end }}
+{{- end }}
+
+{{/* A value as text. YAML numbers arrive as floats, which would be printed as 4.294967296e+09. */}}
 {{- define "esker.value" -}}
-{{ if kindIs "float64" . }}{{ toJson . | quote }}{{ else }}{{ quote . }}{{ end }}
+{{ if kindIs "float64" . }}{{ toJson . }}{{ else }}{{ . }}{{ end }}
 {{- end }}

@@ -5,8 +5,8 @@
   {{- fail "backup.s3 must be s3://BUCKET/PREFIX, or empty to back up to a volume" }}
 {{- end }}
 {{- $endpoints := list }}
-{{- range until (int .Values.replicas) }}
-  {{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:2379" (include "esker.scheme" $) (include "esker.name" $) . (include "esker.domain" $)) }}
+{{- range slice (include "esker.hosts" . | splitList ",") 0 (int .Values.replicas) }}
+  {{- $endpoints = append $endpoints (printf "%s://%s:2379" (include "esker.scheme" $) .) }}
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -14,10 +14,10 @@ metadata:
   name: {{ $name }}
   labels: {{- include "esker.backupLabels" . | nindent 4 }}
 spec:
-  clusterIP: None
   selector: {{- include "esker.backupLabels" . | nindent 4 }}
   ports:
     - { name: metrics, port: 2382, targetPort: metrics }
+    - { name: restore, port: 2383, targetPort: restore }
 ---
 # A StatefulSet, so that the volume outlives `helm uninstall`.
 apiVersion: apps/v1
@@ -53,10 +53,12 @@ spec:
             - --snapshot-interval={{ $backup.snapshotInterval }}
             - --retention={{ $backup.retention }}
             - --listen-metrics=0.0.0.0:2382
+            - --listen-restore=0.0.0.0:2383
           securityContext: {{- include "esker.containerSecurity" . | nindent 12 }}
           resources: {{ toJson $backup.resources }}
           ports:
             - { name: metrics, containerPort: 2382 }
+            - { name: restore, containerPort: 2383 }
           env:
             - { name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }} }
             - { name: TMPDIR, value: /tmp }

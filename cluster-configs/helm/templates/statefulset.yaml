@@ -1,28 +1,17 @@
 {{- $name := include "esker.name" . }}
 {{- $scheme := include "esker.scheme" . }}
 {{- $domain := include "esker.domain" . }}
-{{- if not (has (int .Values.replicas) (list 1 3 5 7)) }}
-  {{- fail "replicas must be 1, 3, 5 or 7" }}
-{{- end }}
-{{- $hosts := list }}
-{{- $members := list }}
-{{- range until (int .Values.replicas) }}
-  {{- $host := printf "%s-%d.%s" $name . $domain }}
-  {{- $hosts = append $hosts $host }}
-  {{- $members = append $members (printf "%s-%d=%s://%s:2380" $name . $scheme $host) }}
-{{- end }}
-{{- $cluster := join "," $members }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if ne $cluster (dig "metadata" "annotations" "esker/initial-cluster" $cluster $installed) }}
-  {{- fail "replicas cannot be changed, nor TLS turned on or off: the members have stored each other's URLs. Install a second release, and copy the keys with `eskerctl make-mirror`" }}
+{{- range dig "spec" "volumeClaimTemplates" list $installed }}
+  {{- if ne $scheme (dig "metadata" "annotations" "esker/peer-scheme" $scheme .) }}
+    {{- fail "TLS cannot be turned on or off: the members have stored each other's URLs. Install a second release, and copy the keys with `eskerctl make-mirror`" }}
+  {{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "esker.labels" . | nindent 4 }}
-  annotations:
-    esker/initial-cluster: {{ $cluster }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ $name }}-peers
@@ -34,7 +23,14 @@ spec:
     metadata:
       labels: {{- include "esker.labels" . | nindent 8 }}
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: {{ $name }}
+      # A departing member takes up to 50 s to have itself removed. The others stop in seconds.
+      terminationGracePeriodSeconds: 70
+      {{- if .Values.tls.secretName }}
+      # A name that the certificate is valid for, and that needs no DNS.
+      hostAliases:
+        - { ip: 127.0.0.1, hostnames: [localhost.{{ $domain }}] }
+      {{- end }}
       # A Service named "etcd" would add ETCD_* variables, which esker reads as settings.
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
@@ -63,17 +59,21 @@ spec:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
-          # The same on every start. A member with an empty volume finds out from its peers whether
-          # the cluster is new, or whether it has lost its data and needs a repair.
+          # The same on every start, and for any number of replicas. A member with an empty volume
+          # finds out from its peers whether the cluster is new, or whether it needs a copy.
           env:
             - name: ETCD_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # For a start while the Kubernetes API is down.
+            - name: ETCD_INITIAL_CLUSTER
+              valueFrom:
+                configMapKeyRef: { name: {{ $name }}, key: members }
             {{- $own := printf "%s://$(ETCD_NAME).%s" $scheme $domain }}
             {{- $settings := dict
               "data-dir" "/var/lib/esker/data"
-              "initial-cluster" $cluster
+              "cluster-spec" (printf "configmap:%s" $name)
               "initial-cluster-token" $domain
               "initial-advertise-peer-urls" (printf "%s:2380" $own)
               "advertise-client-urls" (printf "%s:2379" $own)
@@ -89,24 +89,25 @@ spec:
               "peer-key-file" "/etc/esker/tls/tls.key"
               "peer-trusted-ca-file" "/etc/esker/tls/ca.crt"
               "peer-client-cert-auth" true
-              "peer-cert-allowed-hostname" (join "," $hosts)
+              "peer-cert-allowed-hostname" (include "esker.hosts" .)
             ) }}
             {{- if .Values.tls.clientCertAuth }}
             {{- $settings = mergeOverwrite $settings (dict "client-cert-auth" true "trusted-ca-file" "/etc/esker/tls/ca.crt") }}
             {{- end }}
             # For `kubectl exec ... eskerctl`.
-            - { name: ETCDCTL_ENDPOINTS, value: "{{ $own }}:2379" }
+            - { name: ETCDCTL_ENDPOINTS, value: "https://localhost.{{ $domain }}:2379" }
             - { name: ETCDCTL_CACERT, value: /etc/esker/tls/ca.crt }
             - { name: ETCDCTL_CERT, value: /etc/esker/tls/tls.crt }
             - { name: ETCDCTL_KEY, value: /etc/esker/tls/tls.key }
             {{- end }}
             {{- range $flag, $value := mergeOverwrite $settings .Values.settings }}
             - name: ETCD_{{ $flag | upper | replace "-" "_" }}
-              value: {{ include "esker.value" $value }}
+              value: {{ include "esker.value" $value | quote }}
             {{- end }}
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
-            periodSeconds: 5
+            periodSeconds: 2
+            failureThreshold: 5
             timeoutSeconds: 5
           # Only a member that hangs is restarted. One that is loading its data does not listen yet,
           # and an httpGet probe would kill it.
@@ -142,6 +143,9 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
+        # This field is immutable, so `kubectl apply` cannot turn TLS on or off either.
+        annotations:
+          esker/peer-scheme: {{ $scheme }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
