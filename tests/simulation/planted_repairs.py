@@ -49,7 +49,7 @@ _REPAIRS = (
     bug(
         "replaced-by-voter",
         "the new ID is a voter immediately, so one entry changes two voters",
-        ("node.membership.reconfigure:MemberChanges.replace", "isLearner=True", "isLearner=False"),
+        ("node.membership.repair:Repairs.replace", "isLearner=True", "isLearner=False"),
     ),
     bug(
         "moved-before-commit",
@@ -162,8 +162,9 @@ _OPERATOR = (
         "rule 4: a fault that has passed still counts as damage",
         (
             "node.member.data_directory:DataDirectory.examine",
-            "self.found = await self._find()",
-            "self.found = await self._find()\n    if self.found.condition is Condition.DAMAGED:\n"
+            "self.found = found._replace(state=state)",
+            "self.found = found._replace(state=state)\n"
+            "    if self.found.condition is Condition.DAMAGED:\n"
             "        self.mark_forgetful(self.found.finding)",
         ),
     ),
