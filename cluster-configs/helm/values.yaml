@@ -12,7 +12,7 @@ replicas: 3
 survivor: ""
 
 # Takes the whole cluster back to a point in its backup, and discards all later writes.
-# It happens once. To repeat it with the same values, append #2 to `to`.
+# It happens once. To repeat it with the same `to`, append #2.
 restore:
   # latest, a revision, or a time such as 2026-12-26T03:12:30Z.
   to: ""

@@ -128,7 +128,9 @@ class DataDirectory:
         self._recoveries.read()
         found = await self._find()
         state = msgspec.structs.replace(found.state, recoveries=self._recoveries.done)
-        self.found = found._replace(state=state)
+        is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
+        has_lost_record = is_by_hand or self._recoveries.is_damaged
+        self.found = found._replace(state=state, has_lost_record=has_lost_record)
         self._had_files |= self._lock is not None and not self.found.is_empty
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
@@ -304,9 +306,7 @@ class DataDirectory:
             return
         self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
         self._lock_new()
-        staged.commit()
-        self._seams.hit("recovery.before_record")
-        self.record(recoveries)
+        staged.commit(partial(self.record_recovery, recoveries))
         await self.examine()
 
     def record(self, recoveries: Sequence[str]) -> None:
@@ -314,9 +314,15 @@ class DataDirectory:
         self._lock_new()
         self._recoveries.write(recoveries)
 
-    def discard_restore(self) -> None:
-        """Delete what is left of a restore, finished or not."""
+    def record_recovery(self, recoveries: Sequence[str]) -> None:
+        """Like `record`, for the member that has just carried one out."""
+        self._seams.hit("recovery.before_record")
+        self.record(recoveries)
+
+    def end_recovery(self) -> None:
+        """Delete what is left of a restore, finished or not, and a record that is damaged."""
         self._staged.discard()
+        self._recoveries.write(self._recoveries.done)
 
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:
         """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""

@@ -146,13 +146,12 @@ class _Lifecycle:
         if decision.action is Action.EXIT:
             raise await self._exit(files.found, decision, heard)
         if self._source is not None:
-            files.discard_restore()
+            files.end_recovery()
         if decision.action is Action.OPEN:
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
             loaded = await files.open(force=True)
-            self._seams.hit("recovery.before_record")
-            files.record(_recoveries_after(decision, files.found, heard))
+            files.record_recovery(_recoveries_after(decision, files.found, heard))
         elif decision.action is Action.FOUND:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")

@@ -142,8 +142,20 @@ _ADVICE = {
     ),
     Reason.RECOVERED: Advice(
         "The cluster was recovered without this member, which joins it once it is running. See the"
-        " logs of the others",
+        " logs of the others. If the recovered members are gone, make a new request",
         "a recovery",
+    ),
+    Reason.UNDONE: Advice(
+        "{data_dir} was recovered, but {cluster} is from before that, and is running again. To"
+        " continue from this directory, and give up what that cluster has taken since, restart the"
+        " other members. To join them instead, give this member an empty volume",
+        "another cluster to stop",
+    ),
+    Reason.UNRECORDED: Advice(
+        "The cluster spec requests a recovery, which may have been carried out long ago: {data_dir}"
+        " was restored by hand, or its record of recoveries is damaged. Remove the request, and"
+        " this member serves that directory. If you do want the recovery, request it again then",
+        "the request for a recovery to be removed",
     ),
     Reason.NOT_STOPPED: Advice(
         "The cluster spec requests a recovery ({request}), but {missing}. Start the members that"

@@ -20,6 +20,7 @@ from esker.node.membership.facts import (
     are_different_tokens,
     clusters_in,
 )
+from esker.node.membership.peers import Description
 from esker.node.membership.spec import Recovery
 
 SILENCE_SECONDS = 10.0
@@ -35,18 +36,35 @@ def decide_by_spec(
     files = directory.state
     peers = filter(None, map(heard.at, flags.peers.values()))
     related = [state for state in peers if not are_different_tokens(flags.token, state.token)]
-    missed = {request for state in related for request in state.recoveries} - {*files.recoveries}
-    if recovery and recovery.request not in (*files.recoveries, *missed):
+    if recovery and not any(recovery.request in state.recoveries for state in (files, *related)):
+        if directory.has_lost_record:
+            return Decision(Action.WAIT, Reason.UNRECORDED)
         return _recover(flags, recovery, directory, heard)
-    is_superseded = bool(missed) and not directory.is_empty
+    later = [state for state in related if _is_later(state, files, recovery)]
+    is_superseded = bool(later) and not directory.is_empty
     for cluster in clusters_in(report for report in heard.reports if report.state in related):
-        if not missed.issubset(cluster.state.recoveries):
+        if any(_is_later(state, cluster.state, recovery) for state in (files, *later)):
             continue
-        if is_superseded or _is_outside(flags, directory, cluster):
+        if _is_later(cluster.state, files, recovery) and not directory.is_empty:
+            return _with_new_id(flags, heard, cluster)
+        if not is_superseded and _is_outside(flags, directory, cluster):
             return _with_new_id(flags, heard, cluster)
     if is_superseded:
         return Decision(Action.WAIT, Reason.RECOVERED)
-    return decide(flags, directory, heard)
+    decision = decide(flags, directory, heard)
+    successor = decision.cluster if decision.action is Action.REPLACE else None
+    if successor and directory.can_be_forced and _is_later(files, successor.state, recovery):
+        return Decision(Action.WAIT, Reason.UNDONE, successor)
+    return decision
+
+
+def _is_later(one: Description, other: Description, recovery: Recovery | None) -> bool:
+    """Whether `one` has been recovered since `other`. If each has a request that the other lacks,
+    only the spec can tell.
+    """
+    if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
+        return recovery.request in one.recoveries
+    return set(one.recoveries) > set(other.recoveries)
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:
@@ -95,14 +113,20 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
         return decision(Action.WAIT, Reason.NOT_STOPPED, *missing)
     if recovery.snapshot:
         return decision(Action.RESTORE, Reason.REQUESTED)
-    logs = {
-        name: state.position.last
+    better = {
+        name: (len(state.recoveries), state.position.last)
         for name, state in peers.items()
-        if state and not state.is_damaged and (state.cluster == files.cluster or not has_data)
+        if state and not state.is_damaged and (not has_data or _has_more_recent_data(state, files))
     }
-    newest = max(logs, key=logs.__getitem__, default=None)
-    if newest and (not has_data or logs[newest] > files.position.last):
-        return decision(Action.WAIT, Reason.WRONG_SURVIVOR, newest)
+    if better:
+        return decision(Action.WAIT, Reason.WRONG_SURVIVOR, max(better, key=better.__getitem__))
     if not has_data:
         return decision(Action.WAIT, Reason.NO_SURVIVOR)
     return decision(Action.FORCE, Reason.REQUESTED)
+
+
+def _has_more_recent_data(one: Description, other: Description) -> bool:
+    """Logs are comparable only between two recoveries: a restore starts a new one."""
+    if set(one.recoveries) != set(other.recoveries):
+        return _is_later(one, other, None)
+    return one.cluster == other.cluster and one.position.last > other.position.last

@@ -104,7 +104,9 @@ class Reason(Enum):
     SIBLING = "sibling"
     TAKEN = "taken"
     TWIN = "twin"
+    UNDONE = "undone"
     UNKNOWN_PEER = "unknown-peer"
+    UNRECORDED = "unrecorded"
     WRONG_SURVIVOR = "wrong-survivor"
 
 

@@ -98,13 +98,15 @@ class Directory(NamedTuple):
     """What the data directory holds.
 
     `state` has as much as could be read, and zeros otherwise. `finding` says what is wrong.
-    `removed` lists the IDs of former members.
+    `removed` lists the IDs of former members. With `has_lost_record`, `state.recoveries` may lack
+    requests that were carried out.
     """
 
     condition: Condition
     state: Description = Description(0, [])
     finding: str = ""
     removed: Collection[int] = ()
+    has_lost_record: bool = False
 
     @property
     def is_empty(self) -> bool:

@@ -75,6 +75,12 @@ class Scaling(Feature):
             if spec is not None and spec != known:
                 known = spec
                 self._check_recovery(spec)
+                members = self._members.list()
+                if members and not any(_is_listed(member, spec) for member in members):
+                    log.warning(
+                        "the cluster spec lists no member of this cluster, so the processes in it"
+                        " start a SEPARATE one. To move, list the old and the new members first"
+                    )
             if spec is not None and spec == self._source.latest and self._consensus.is_leader:
                 try:
                     await self._add_next(spec)

@@ -25,7 +25,7 @@ from esker.raft.net.throttle import ThrottledWarnings
 log = logging.getLogger("esker.spec")
 
 POLL_SECONDS = 2.0
-_KEYS = ("members", "survivor", "restore")
+_KEYS = ("members", "survivor", "restore", "restore-options")
 
 
 class Recovery(NamedTuple):
@@ -59,7 +59,7 @@ def parse_spec(document: object) -> Spec:
         raise ValueError("expected lines of the form `key: value`")
     if unknown := document.keys() - _KEYS:
         raise ValueError(f"unknown key {min(unknown)!r}; the keys are {', '.join(_KEYS)}")
-    listing, survivor, restore = (" ".join(document.get(key, "").split()) for key in _KEYS)
+    listing, survivor, restore, options = (" ".join(document.get(k, "").split()) for k in _KEYS)
     members = values.cluster(listing)
     if not members:
         raise ValueError("it lists no members")
@@ -68,8 +68,11 @@ def parse_spec(document: object) -> Spec:
     if survivor and restore:
         raise ValueError("it has both a survivor and a restore; remove one")
     if restore:
-        first = next(iter(members))
-        return Spec(members, Recovery(f"restore: {restore}", first, restore.partition("#")[0]))
+        # The options are not part of the request, so tidying them up does not repeat it.
+        snapshot = restore.partition("#")[0]
+        if options:
+            snapshot += f"&{options}" if "?" in snapshot else f"?{options}"
+        return Spec(members, Recovery(f"restore: {restore}", next(iter(members)), snapshot))
     if survivor:
         if (name := survivor.partition("#")[0]) not in members:
             raise ValueError(f"the survivor {name!r} is not among its members")

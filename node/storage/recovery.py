@@ -1,9 +1,10 @@
 """The files of a recovery that the cluster spec requests (`node.membership.by_spec`).
 
-    member/RECOVERIES    the requests that this member's cluster has carried out, one per line
+    member/RECOVERIES    the requests that this member's cluster has carried out, one per line,
+                         and a checksum
     recovering/          a restore, until it is complete and takes the place of the member's files
 
-A request is recorded last, so a crash at any point only repeats the recovery.
+A request is recorded once its result is on disk, so an earlier crash repeats the recovery.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Sequence
+import zlib
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from urllib.parse import urlsplit
 
@@ -32,27 +34,39 @@ CONNECT_SECONDS = 5.0
 
 
 class Recoveries:
-    """The record of one member. `done` is as of the last call. Methods raise OSError."""
+    """The record of one member, as of the last call. Methods raise OSError.
+
+    `done` is empty if the record `is_damaged`.
+    """
 
     def __init__(self, disk: Disk, directories: Directories) -> None:
         self.done: list[str] = []
+        self.is_damaged = False
         self._disk = disk
         self._path = os.path.join(directories.member, "RECOVERIES")
 
     def read(self) -> None:
-        data = self._disk.read(self._path) if self._disk.exists(self._path) else b""
-        self.done = [line for line in data.decode(errors="replace").splitlines() if line]
+        self.done, self.is_damaged = [], False
+        if self._disk.exists(self._path):
+            lines = self._disk.read(self._path).decode(errors="replace").splitlines()
+            self.is_damaged = lines[-1:] != [_checksum(lines[:-1])]
+            self.done = [] if self.is_damaged else lines[:-1]
 
     def write(self, requests: Sequence[str]) -> None:
         """Replace the record, atomically and durably. The folder `member` must exist."""
-        if list(requests) == self.done:
+        if list(requests) == self.done and not self.is_damaged:
             return
         temporary = f"{self._path}.new"
         remove_note(self._disk, temporary)
-        write_note(self._disk, temporary, "\n".join(requests))
+        write_note(self._disk, temporary, "\n".join([*requests, _checksum(requests)]))
         self._disk.rename(temporary, self._path)
         self._disk.sync_dir(os.path.dirname(self._path))
-        self.done = list(requests)
+        self.done, self.is_damaged = list(requests), False
+
+
+def _checksum(requests: Sequence[str]) -> str:
+    data = "\n".join(requests).encode()
+    return f"crc32 {zlib.crc32(data):08x}"
 
 
 class StagedRestore:
@@ -115,12 +129,15 @@ class StagedRestore:
             advance=advance,
         )
 
-    def commit(self) -> None:
-        """Move the result into `member`, which has no files. Without its WAL, it is never used."""
+    def commit(self, record: Callable[[], None]) -> None:
+        """Move the result into `member`, which has no files. Without its WAL it is never used, so
+        a usable directory without the record was restored by hand.
+        """
         built, final = (
             Directories.under(self._data_dir, self._wal_dir),
             Directories.of(self._config),
         )
-        for source, target in ((built.backend, final.backend), (built.wal, final.wal)):
-            os.rename(source, target)
-            sync_path(os.path.dirname(target))
+        os.rename(built.backend, final.backend)
+        record()
+        os.rename(built.wal, final.wal)
+        sync_path(os.path.dirname(final.wal))

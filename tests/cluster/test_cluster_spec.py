@@ -17,7 +17,7 @@ from tests.cluster.backups import BackupProcess
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-from tests.cluster.operating import save, says, wait_whole
+from tests.cluster.operating import restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
 from tests.cluster.test_auth import CHEAP, switch_on
 
@@ -294,6 +294,28 @@ def test_a_repeated_restore_does_not_reuse_revisions(manage) -> None:
     assert member.log().count("restoring a snapshot") == 2
 
 
+@pytest.mark.parametrize("cause", ["restored by hand", "damaged"])
+def test_a_lost_record_does_not_repeat_a_restore(manage, cause: str) -> None:
+    managed = manage(1)
+    member = managed.cluster[0]
+    old = save(member).rename(member.directory / "old.db")
+    managed.specify(restore=old)
+    wait_recovered(managed.cluster, str(old))
+    member.client.put(b"color", b"later")
+    new, record = save(member), member.data_dir / "member/RECOVERIES"
+    member.stop()
+    if cause == "damaged":
+        record.write_text(record.read_text().replace("old.db", "odd.db"))
+    else:
+        member.wipe()
+        restore(member, new, member)
+    member.start()
+    says(member, "Remove the request")
+    managed.specify()
+    member.wait_healthy()
+    assert value_of(member, b"color") == b"later"
+
+
 def test_a_failed_restore_changes_nothing(manage) -> None:
     managed = manage(3)
     first = managed.cluster[0]
@@ -340,8 +362,8 @@ def test_a_restore_from_the_backup_after_all_data_is_lost(manage, tmp_path: Path
         b.wait_for(first.client.put(b"new", b"history"))
         managed.specify(restore=url)
         generation = says(first, "2 histories").split("--generation ")[1].split("\\n")[0]
-        managed.specify(restore=f"{url}?generation={generation.split()[0]}")
-        wait_recovered(managed.cluster, "generation=")
+        managed.specify(restore=url, **{"restore-options": f"generation={generation.split()[0]}"})
+        wait_recovered(managed.cluster, url)
     assert (value_of(first, b"last"), value_of(first, b"new")) == (b"write", None)
 
 

@@ -83,7 +83,7 @@ def test_scaling_and_recovery_restart_no_member() -> None:
     assert all(each["template"] == first["template"] for each in others)
 
 
-URL = "http://esker-backup.default.svc:2383/snapshot?"
+URL = "http://esker-backup.default.svc:2383/snapshot"
 
 
 @pytest.mark.parametrize(
@@ -94,9 +94,9 @@ URL = "http://esker-backup.default.svc:2383/snapshot?"
         (
             "restore.to=1000000012,restore.generation=g,restore.oldAuth=true",
             Recovery(
-                f"restore: {URL}to=1000000012&generation=g&old-auth=true",
+                f"restore: {URL}?to=1000000012",
                 "esker-0",
-                f"{URL}to=1000000012&generation=g&old-auth=true",
+                f"{URL}?to=1000000012&generation=g&old-auth=true",
             ),
         ),
     ],

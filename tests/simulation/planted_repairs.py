@@ -162,10 +162,9 @@ _OPERATOR = (
         "rule 4: a fault that has passed still counts as damage",
         (
             "node.member.data_directory:DataDirectory.examine",
-            "self.found = found._replace(state=state)",
-            "self.found = found._replace(state=state)\n"
-            "    if self.found.condition is Condition.DAMAGED:\n"
-            "        self.mark_forgetful(self.found.finding)",
+            "found = await self._find()",
+            "found = await self._find()\n    if found.condition is Condition.DAMAGED:\n"
+            "        self.mark_forgetful(found.finding)",
         ),
     ),
     bug(

@@ -35,18 +35,19 @@ data:
   {{- end }}
   {{- /* Members record this text. If its form changed, they would take it for a new request. */}}
   {{- $parts := include "esker.value" . | splitList "#" }}
-  {{- $query := list }}
+  {{- $url := printf "%s://%s-backup.%s.svc:2383/snapshot" $scheme $name $.Release.Namespace }}
   {{- if ne (first $parts) "latest" }}
-    {{- $query = append $query (printf "to=%s" (first $parts | urlquery)) }}
+    {{- $url = printf "%s?to=%s" $url (first $parts | urlquery) }}
   {{- end }}
+  restore: {{ prepend (rest $parts) $url | join "#" | quote }}
+  {{- $query := list }}
   {{- with $restore.generation }}
     {{- $query = append $query (printf "generation=%s" (urlquery .)) }}
   {{- end }}
   {{- if $restore.oldAuth }}
     {{- $query = append $query "old-auth=true" }}
   {{- end }}
-  {{- $url := printf "%s://%s-backup.%s.svc:2383/snapshot?%s" $scheme $name $.Release.Namespace (join "&" $query) }}
-  restore: {{ prepend (rest $parts) $url | join "#" | quote }}
+  restore-options: {{ join "&" $query | quote }}
   {{- end }}
 ---
 apiVersion: v1

@@ -65,11 +65,13 @@ def alone(**changes: Any) -> Description:
         (files("n1", "empty"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1", "damaged"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1", "empty"), files("n2", "empty"), Reason.NO_SURVIVOR),
+        (files("n1"), files("n2", cluster=5, recoveries=["r"]), Reason.WRONG_SURVIVOR),
+        (files("n1", recoveries=["r"]), files("n2", position=Position(1, 1, 1)), Reason.REQUESTED),
         (files("n1", members=[N2, N3]), files("n2", "damaged"), Reason.NO_SURVIVOR),
     ],
     ids=[
         *("equal", "other empty", "behind", "other has only a floor", "other is foreign"),
-        *("empty", "damaged", "both empty", "removed"),
+        *("empty", "damaged", "both empty", "other is restored", "other is older", "removed"),
     ],
 )
 def test_who_may_be_the_survivor(own: Directory, other: Directory, reason: Reason) -> None:
@@ -112,6 +114,22 @@ def test_files_from_before_a_recovery_are_never_served(kind: str, recovery: Reco
     seated = replace(running, members=[N1, replace(N2, ID=NEW_ID, name="")])
     reasons = [decide("n2", old, recovery, n1=n1).reason for n1 in (starting, running, seated)]
     assert reasons == [Reason.RECOVERED, Reason.NOT_ADDED, Reason.REPLACED]
+
+
+@pytest.mark.parametrize(("requested", "is_offered"), [("a", True), ("b", False), ("", False)])
+def test_of_two_separate_recoveries_only_the_spec_picks_one(
+    requested: str, is_offered: bool
+) -> None:
+    recovery = Recovery(requested, "n1") if requested else None
+    own, other = files("n2", recoveries=["b"]), alone(origin=5, recoveries=["a"])
+    assert (decide("n2", own, recovery, n1=other).action is Action.REPLACE) == is_offered
+
+
+def test_a_survivor_keeps_its_files_if_the_old_majority_returns() -> None:
+    """It was killed so soon that its database has no new origin yet."""
+    own = files("n1", members=[N1], origin=0, recoveries=[SURVIVOR.request])
+    old = replace(real_state("n2"), index=200, has_leader=True)
+    assert decide("n1", own, n2=old).reason is Reason.UNDONE
 
 
 @pytest.mark.parametrize(
