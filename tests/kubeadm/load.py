@@ -200,6 +200,8 @@ class ConfigMaps(Load):
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_SECONDS)
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as self._session:
             await self.drive()
+        # A TLS connection is closed only once the server responds, or after a timeout.
+        await asyncio.sleep(asyncio.constants.SSL_SHUTDOWN_TIMEOUT + 1)
 
     async def write(self, number: int) -> bool:
         labels = {"load": f"{self.prefix}all"}

@@ -93,6 +93,11 @@ class Release:
     def wait_log(self, pod: str, pattern: str) -> None:
         self.kubeadm.wait_output(f"kubectl logs {pod}", pattern)
 
+    def wait_dns(self) -> None:
+        """Unlike members, clients wait for DNS to forget a pod's old address, or its absence."""
+        script = "kubectl exec esker-0 -- eskerctl endpoint health --cluster && echo all"
+        self.kubeadm.wait_output(script, "all$")
+
     def wait_backed_up(self) -> None:
         self.kubeadm.wait_output(f"{BACKUP} verify /var/lib/esker/backup", "cluster: ok")
 
@@ -133,6 +138,7 @@ def release(installed: Release) -> Iterator[Release]:
 
 
 def test_the_operator_needs_no_cluster_dns(release: Release) -> None:
+    release.wait_dns()
     release.ctl("doctor")
     first = release.kubeadm.nodes[0]
     first.run("pkill -STOP coredns")
@@ -191,6 +197,7 @@ def test_scaling(release: Release) -> None:
 
 def test_quorum_is_lost(release: Release) -> None:
     # Only the leader is certain to have every acknowledged write.
+    release.wait_dns()
     members = json.loads(release.ctl("member list -w json"))["members"]
     endpoints = ",".join(member["clientURLs"][0] for member in members)
     release.shell(
