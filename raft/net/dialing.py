@@ -160,7 +160,8 @@ async def dial(
     membership = identity.membership
     if reply.verdict in CONFIRMED:
         # Confirm first: a peer that we reject may be unable to dial us, and must find out why.
-        transport.write(Confirmation(reply.challenge, membership.describe()).pack())
+        if not transport.is_closing():  # Otherwise uvloop raises RuntimeError.
+            transport.write(Confirmation(reply.challenge, membership.describe()).pack())
         try:
             membership.learn(member, reply.description)
         except ValueError as error:

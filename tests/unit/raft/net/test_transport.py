@@ -7,6 +7,7 @@ import logging
 import socket
 
 import pytest
+import uvloop
 
 from esker.raft.codec import encode_message
 from esker.raft.core.types import Entry
@@ -28,6 +29,7 @@ from tests.unit.node.server.connection_fixture import FakeTransport
 from tests.unit.raft.transport_fixture import (
     CHALLENGE,
     CLUSTER,
+    Member,
     StartMember,
     ends,
     eventually,
@@ -141,6 +143,28 @@ async def test_a_lost_connection_is_reported_and_opened_again(start_member: Star
     assert one.transport.counters[2].connections_lost == 1
     one.transport.send([message(2)])
     await two.recorder.until(lambda: two.recorder.messages)
+
+
+@pytest.mark.parametrize("factory", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_peer_that_exits_right_after_its_reply_is_dialed_again(factory) -> None:
+    """uvloop raises RuntimeError for a write to a closed connection, which would stop a member."""
+
+    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(await reply_to(reader))
+        writer.close()
+
+    async def dial() -> None:
+        one, server = Member(1), await asyncio.start_server(accept, "127.0.0.1", 0)
+        await one.transport.start(one.recorder)
+        one.dial(2, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        counters = one.transport.counters[2]
+        await eventually(lambda: one.recorder.errors or counters.connect_failures >= 2)
+        await one.transport.stop()
+        server.close()
+        assert not one.recorder.errors
+
+    with asyncio.Runner(loop_factory=factory) as runner:
+        runner.run(dial())
 
 
 async def test_the_second_url_is_tried_when_the_first_is_dead(start_member: StartMember) -> None:
