@@ -29,8 +29,8 @@ class MemberFacts(NamedTuple):
     - `hash`: covers `compact_revision` to `hash_revision`. `compact_revision` is None if the hash
       is unavailable.
     - `quota`: 0 if disabled or unknown.
-    - `keys`, `puts`, `fsyncs`, `prefix_limits`, `cpu_seconds`, `is_interpreted`: from /metrics; 0
-      or empty if unknown.
+    - `keys`, `puts`, `last_compaction`, `fsyncs`, `prefix_limits`, `cpu_seconds`, `is_interpreted`:
+      from /metrics; 0 or empty if unknown.
     - `auto_compaction`: None if unknown. etcd does not report it.
     - `compacts_by_space`: the member compacts whenever history takes too much of the quota.
     - `reclaimable`: the part of `in_use` that such a member compacts as soon as it needs the room.
@@ -58,6 +58,7 @@ class MemberFacts(NamedTuple):
     quota: int = 0
     keys: int = 0
     puts: int = 0
+    last_compaction: int = 0
     fsyncs: Buckets = MappingProxyType({})
     prefix_limits: tuple[PrefixLimit, ...] = ()
     cpu_seconds: float = 0.0

@@ -220,6 +220,7 @@ def _with_metrics(facts: MemberFacts, page: bytes) -> MemberFacts:
         quota=reported_quota(facts.quota, page),
         keys=int(series("etcd_debugging_mvcc_keys_total").get("", 0)),
         puts=int(series("etcd_mvcc_put_total").get("", 0)),
+        last_compaction=int(series("etcd_debugging_mvcc_compact_revision").get("", 0)),
         cpu_seconds=series("process_cpu_seconds_total").get("", 0.0),
         is_interpreted="interpreted" in series("esker_build"),
         fsyncs={float(bound): count for bound, count in fsyncs.items()},
@@ -264,9 +265,12 @@ def _with_certificate(
 def _with_hash(client: BlockingClient, member: MemberFacts, revision: int) -> MemberFacts:
     """Add the history hash at `revision`, or at the current revision if that was compacted."""
     at_member = client.at(member.endpoint)
-    try:
-        response = at_member.call(rpcs.HASH_KV, HashKVRequest(revision))
-    except Compacted:
+    response = None
+    # At the revision of a compaction, a member returns the hash that it took before compacting.
+    if revision > member.last_compaction:
+        with suppress(Compacted):
+            response = at_member.call(rpcs.HASH_KV, HashKVRequest(revision))
+    if response is None:
         response = at_member.call(rpcs.HASH_KV)
         # Before 3.6, etcd reports the hashed revision only in the header.
         revision = response.hash_revision or response.revision

@@ -322,6 +322,15 @@ def test_a_mass_delete_outlasts_the_default_compaction(new_cluster: NewCluster, 
     assert re.search(reach, ctl(member, f"undo /app/ --to {revision}").err)
 
 
+def test_doctor_sees_a_compaction_at_the_current_revision(
+    new_cluster: NewCluster, ctl: Ctl
+) -> None:
+    member = new_cluster(1).start()[0]
+    revision = [member.client.put(b"key", b"value") for _ in range(3)][-1]
+    assert ctl(member, f"compaction {revision} --physical").code == 0
+    assert f"History goes back to revision {revision}" in ctl(member, "doctor --seconds 0.1").out
+
+
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(("count", "digits"), [(32_000, 20), (2_200, 1_100), (750, 2_100)])
 def test_a_delete_whose_tombstones_exceed_the_quota_is_undone(
