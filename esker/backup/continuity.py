@@ -23,12 +23,13 @@ from typing import NamedTuple
 from esker.backup.catalog import Catalog, Point, latest_restorable
 from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import epoch_of
-from esker.backup.rebuild import KUBERNETES_BUMP, open_history, snapshot_changes
+from esker.backup.rebuild import open_history, snapshot_changes
 from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, Compacted, Error, KeyValue
 from esker.client.codec import decode
 from esker.client.probes import read_gauge
 from esker.mvcc.revision import is_tombstone
+from esker.node.storage.restore import SAFE_BUMP
 from esker.objects.quoting import quoted
 
 LOST_SHARE, LOST_KEYS = 0.1, 100
@@ -158,7 +159,7 @@ def _compare(
             confirmed = max(confirmed, version.modified)
     if revision and missing:
         return f"at revision {revision}, it lacks the backup's key {quoted(min(missing))}"
-    if pairs.revision >= point.revision + KUBERNETES_BUMP:
+    if pairs.revision >= point.revision + SAFE_BUMP:
         return "its revision has been bumped"
     before = sum(1 for version in known.values() if not version.lease)
     if before and len(missing) == len(known):

@@ -37,13 +37,12 @@ from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.storage.etcd_files.convert import append_digest
 from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease, EtcdMember, with_revision
-from esker.node.storage.restore import is_kubernetes_key
+from esker.node.storage.restore import SAFE_BUMP, is_kubernetes_key
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.files import atomic_write
 
 Result = TypeVar("Result")
 
-KUBERNETES_BUMP = 1_000_000_000
 UNKNOWN_TTL_SECONDS = 30 * 24 * 3600
 """A lease that lasts too long can be revoked, but keys that expire too soon are gone."""
 _LOOK_AHEAD_FILES = 1000
@@ -356,7 +355,7 @@ def write_snapshot(
                 raise stale_auth(history.auth, f"the snapshot from {show_time(source.time)}")
         if bump is None:
             kubernetes = any(is_kubernetes_key(key) for _, key, _ in history.rows())
-            bump = KUBERNETES_BUMP if kubernetes else 0
+            bump = SAFE_BUMP if kubernetes else 0
         revision, members = catalog.highest + bump if bump else point.revision, history.members()
         with open(part, "wb") as file:
             os.fchmod(file.fileno(), 0o600)

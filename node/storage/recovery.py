@@ -4,7 +4,8 @@
                          and a checksum
     recovering/          a restore, until it is complete and takes the place of the member's files
 
-A request is recorded once its result is on disk, so an earlier crash repeats the recovery.
+A request is recorded once its result is built, so an earlier crash repeats the recovery. A crash
+just after that can leave a restore without its WAL; the members then wait for a new request.
 """
 
 from __future__ import annotations
@@ -23,13 +24,11 @@ from esker.node.net.tls import peer_dialer
 from esker.node.storage.bootstrap import Directories
 from esker.node.storage.damage import remove_note, write_note
 from esker.node.storage.etcd_files.convert import Advance
-from esker.node.storage.restore import RestoreError, restore_snapshot
+from esker.node.storage.restore import SAFE_BUMP, RestoreError, restore_snapshot
 from esker.node.storage.truncation import digests
 from esker.raft.wal.disk import Disk
 
 STAGING = "recovering"
-BUMP = 1_000_000_000
-"""Clients keep running through such a restore, and must not see their revisions used again."""
 CONNECT_SECONDS = 5.0
 
 
@@ -124,7 +123,7 @@ class StagedRestore:
             initial_cluster=",".join(f"{config.name}={url}" for url in urls),
             initial_cluster_token=config.initial_cluster_token,
             initial_advertise_peer_urls=",".join(urls),
-            bump_revision=BUMP,
+            bump_revision=SAFE_BUMP,  # Clients keep running through such a restore.
             seen_revision=seen_revision,
             advance=advance,
         )

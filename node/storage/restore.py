@@ -64,6 +64,8 @@ from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 
 GENERATION = "00000001"
+SAFE_BUMP = 1_000_000_000
+"""More revisions than a cluster can have used since its backup, so clients see none twice."""
 
 _SAMPLE_ROWS = 10_000
 
