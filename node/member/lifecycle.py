@@ -90,13 +90,19 @@ async def run_member(
 
 
 async def _with_spec(config: NodeConfig, source: SpecSource) -> NodeConfig:
-    """The members in the spec take the place of --initial-cluster, which is the fallback."""
+    """The members in the spec take the place of --initial-cluster, which is the fallback.
+
+    Only a member with that flag may start a new cluster. A spec of new machines looks the same
+    whether it describes a new cluster or has merely dropped the old members too early.
+    """
     await source.refresh()
-    if source.spec is not None:
-        return replace(config, initial_cluster=source.spec.members, has_initial_cluster=True)
-    if not config.has_initial_cluster:
+    if source.spec is None:
+        if config.has_initial_cluster:
+            return config
         raise BootstrapError("--cluster-spec is unusable, and there is no --initial-cluster either")
-    return config
+    if not config.has_initial_cluster:
+        config = replace(config, initial_cluster_state="existing")
+    return replace(config, initial_cluster=source.spec.members, has_initial_cluster=True)
 
 
 class _Lifecycle:
@@ -115,9 +121,9 @@ class _Lifecycle:
         self._shutdown = shutdown
         self._memory = memory
         self._source, self._spec = source, source.spec if source else None
-        self._recovery = self._spec.recovery if self._spec else None
+        recovery = self._spec.recovery if self._spec else None
         self._builder = builder = Builder(config, seams, shutdown, source)
-        self._files = DataDirectory(config, seams, builder, memory, self._recovery)
+        self._files = DataDirectory(config, seams, builder, memory, recovery)
         self._waiting = Waiting(config, seams.waiting_port)
         self._warnings = ThrottledWarnings(log, asyncio.get_running_loop().time)
         self._first_cluster: Description | None = None
@@ -168,7 +174,7 @@ class _Lifecycle:
         if self._source is None:
             decision = decide(self._survey.flags, found, heard)
         else:
-            decision = decide_by_spec(self._survey.flags, self._recovery, found, heard)
+            decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
         self._survey.announce(found, decision)
         return decision
 

@@ -135,6 +135,13 @@ _ADVICE = {
         " other members have a quorum, and the same --cluster-spec",
         "its cluster to add it",
     ),
+    Reason.NOT_A_FOUNDER: Advice(
+        "This member has no data, and no member in the cluster spec runs a cluster. Start those"
+        " that have the data. To move a cluster, list both the old and the new members until all"
+        " vote. To start a new, EMPTY cluster, restart this member with --initial-cluster set to"
+        " the spec's members, and --initial-cluster-state=new",
+        "its cluster",
+    ),
     Reason.RECOVERING: Advice(
         "The cluster spec requests a recovery ({request}), which {by} carries out; see its log."
         " This member then joins it, and keeps its old files",
@@ -152,10 +159,11 @@ _ADVICE = {
         "another cluster to stop",
     ),
     Reason.UNRECORDED: Advice(
-        "The cluster spec requests a recovery, which may have been carried out long ago: {data_dir}"
-        " was restored by hand, or its record of recoveries is damaged. Remove the request, and"
-        " this member serves that directory. If you do want the recovery, request it again then",
-        "the request for a recovery to be removed",
+        "{data_dir} was restored by hand, or its record of recoveries is damaged. So this member"
+        " cannot tell an old request from a new one, and serves that directory only once it has"
+        " read a cluster spec without any. Remove the request. If you do want the recovery, make"
+        " it again then",
+        "a cluster spec without a request for a recovery",
     ),
     Reason.NOT_STOPPED: Advice(
         "The cluster spec requests a recovery ({request}), but {missing}. Start the members that"
@@ -296,6 +304,8 @@ def advise(
         "start_over": _START_OVER,
         "add_again": f" To add this one again, run {add}, and restart it with {_PRINTED}",
         "rejoin": f"run {move} and {add}, and start it with {_PRINTED}",
+        "join": " and ".join(_steps_to_join(flags, directory, decision, add=add, move=move)),
+        "settings": listing if cluster and cluster.seat_of(flags) else _PRINTED,
     }
     if config.cluster_spec:
         advice = advice._replace(salvage=advice.salvage and decision.action is Action.EXIT)
@@ -304,6 +314,8 @@ def advise(
             "start_over": _START_OVER_BY_SPEC,
             "add_again": "",
             "rejoin": "list it in the cluster spec, and start it",
+            "join": move,
+            "settings": "a cluster spec that lists it and that cluster's members",
         }
     text = advice.text.format(
         **ways_out,
@@ -324,13 +336,11 @@ def advise(
         ),
         no_repair_flag="--force-new-cluster" if config.force_new_cluster else "--self-repair=false",
         listing=listing,
-        settings=listing if cluster and cluster.seat_of(flags) else _PRINTED,
         printed=_PRINTED,
         without_force=", and without --force-new-cluster" if config.force_new_cluster else "",
         move=move,
         move_and="" if directory.is_empty else f"{move} and ",
         add=add,
-        join=" and ".join(_steps_to_join(flags, directory, decision, add=add, move=move)),
         remove=f"`eskerctl{endpoints} member remove {seat.ID:x}`" if seat else "",
         update=f"`eskerctl member update {seat.ID:x} --peer-urls={urls}`" if seat else "",
         recreate=shlex.join(["mkdir", "-p", config.data_dir]),

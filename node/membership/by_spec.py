@@ -21,19 +21,21 @@ from esker.node.membership.facts import (
     clusters_in,
 )
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import Recovery
+from esker.node.membership.spec import Recovery, Spec
 
 SILENCE_SECONDS = 10.0
 """How long a recovery waits for a silent member, which may be restarting with more recent data."""
 
 
-def decide_by_spec(
-    flags: Flags, recovery: Recovery | None, directory: Directory, heard: Heard
-) -> Decision:
-    """Like `decide`. The peers in `flags` are the other members in the spec."""
+def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard: Heard) -> Decision:
+    """Like `decide`. `spec` is None if it is unreadable. Otherwise the peers in `flags` are its
+    other members. `flags.is_existing` only keeps this member from starting a new cluster.
+    """
     if directory.condition in (Condition.RESTORING, Condition.TAKEN, Condition.ETCD):
         return decide(flags, directory, heard)
-    files = directory.state
+    if spec is None and directory.has_lost_record:
+        return Decision(Action.WAIT, Reason.UNRECORDED)
+    files, recovery = directory.state, spec.recovery if spec else None
     peers = filter(None, map(heard.at, flags.peers.values()))
     related = [state for state in peers if not are_different_tokens(flags.token, state.token)]
     if recovery and not any(recovery.request in state.recoveries for state in (files, *related)):
@@ -51,7 +53,9 @@ def decide_by_spec(
             return _with_new_id(flags, heard, cluster)
     if is_superseded:
         return Decision(Action.WAIT, Reason.RECOVERED)
-    decision = decide(flags, directory, heard)
+    decision = decide(flags._replace(is_existing=False), directory, heard)
+    if flags.is_existing and decision.reason in (Reason.NEW, Reason.MISSING_PEERS):
+        return Decision(Action.WAIT, Reason.NOT_A_FOUNDER)
     successor = decision.cluster if decision.action is Action.REPLACE else None
     if successor and directory.can_be_forced and _is_later(files, successor.state, recovery):
         return Decision(Action.WAIT, Reason.UNDONE, successor)

@@ -86,6 +86,7 @@ class Reason(Enum):
     NO_RESPONSE = "no-response"
     NO_SEAT = "no-seat"
     NO_SURVIVOR = "no-survivor"
+    NOT_A_FOUNDER = "not-a-founder"
     NOT_A_MEMBER = "not-a-member"
     NOT_ADDED = "not-added"
     NOT_STOPPED = "not-stopped"

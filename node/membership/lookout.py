@@ -104,9 +104,7 @@ class Lookout(Feature):
             self._judge(reports)
             own = self.directory().state
             for offer in (report.state for report in reports):
-                # A cluster without an origin yet must not take an offer meant for its predecessor.
-                is_ours = (offer.cluster, offer.origin) == (own.cluster, own.origin)
-                is_offer = is_ours and offer.replaces == member != NONE
+                is_offer = offer.is_offer_to(own) and offer.replaces == member != NONE
                 if is_offer and await self._repairs.replace(member, offer.new_id):
                     await self._exchange(member, urls)
             if member == NONE and self._peers.peers:

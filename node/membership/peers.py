@@ -98,6 +98,12 @@ class Description(msgspec.Struct):
         has_origins = self.origin and other.origin
         return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
 
+    def is_offer_to(self, other: Description) -> bool:
+        """Whether this process offers a new ID to `other`'s cluster. One that has no origin yet
+        must not take an offer that was meant for its predecessor.
+        """
+        return bool(self.new_id) and (self.cluster, self.origin) == (other.cluster, other.origin)
+
 
 def description_of(
     replica: Replica, identity: MemberIdentity, process: int, position: Position

@@ -79,7 +79,7 @@ class Scaling(Feature):
                 if members and not any(_is_listed(member, spec) for member in members):
                     log.warning(
                         "the cluster spec lists no member of this cluster, so the processes in it"
-                        " start a SEPARATE one. To move, list the old and the new members first"
+                        " cannot find it. To move, list both the old and the new members first"
                     )
             if spec is not None and spec == self._source.latest and self._consensus.is_leader:
                 try:
@@ -91,8 +91,8 @@ class Scaling(Feature):
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""
-        await self._source.refresh()
-        if (spec := self._source.latest) and self._own_if_unlisted(spec):
+        await self._source.catch_up()
+        if (spec := self._source.spec) and self._own_if_unlisted(spec):
             with suppress(errors.ApplyError):  # `leave` tries again.
                 await self._hand_over(spec)
 
@@ -102,7 +102,7 @@ class Scaling(Feature):
         Kubernetes stops all departing pods at once, and the rest could be left without a quorum.
         """
         deadline = self._now() + LEAVE_SECONDS
-        while (spec := self._source.latest) and (own := self._own_if_unlisted(spec)):
+        while (spec := self._source.spec) and (own := self._own_if_unlisted(spec)):
             try:
                 await self._remove(own, spec)
             except errors.ApplyError as error:
@@ -137,8 +137,7 @@ class Scaling(Feature):
         taken, own = urls_of(members), self._description()
         wanted = {urls[0]: urls for urls in spec.members.values() if taken.isdisjoint(urls)}
         for offer, url in await ask(self._discovery, wanted):
-            is_ours = (offer.cluster, offer.origin) == (own.cluster, own.origin)
-            if is_ours and offer.new_id and not offer.replaces:
+            if offer.is_offer_to(own) and not offer.replaces:
                 learner = Member(offer.new_id, peerURLs=list(wanted[url]), isLearner=True)
                 await self._changes.admit(learner)
                 log.info("added a member as a learner", extra=_fields(learner))

@@ -25,6 +25,7 @@ from esker.raft.net.throttle import ThrottledWarnings
 log = logging.getLogger("esker.spec")
 
 POLL_SECONDS = 2.0
+_CONFIRM_SECONDS = 0.5
 _KEYS = ("members", "survivor", "restore", "restore-options")
 
 
@@ -102,6 +103,13 @@ class SpecSource:
     async def poll(self) -> None:
         """Call `refresh` if that is due."""
         if self._now() >= self._due_at:
+            await self.refresh()
+
+    async def catch_up(self) -> None:
+        """Read the spec now and, if it has changed, again after a moment."""
+        await self.refresh()
+        if self.latest != self.spec:
+            await asyncio.sleep(_CONFIRM_SECONDS)
             await self.refresh()
 
     async def refresh(self) -> None:

@@ -33,6 +33,8 @@ class Managed:
         for member in self.machines:
             del member.flags["initial-cluster"]
             member.flags["cluster-spec"] = str(self.path)
+        for member in self.machines[:size]:
+            member.flags["initial-cluster"] = initial_cluster(self.machines[:size])
         self.specify(self.machines[:size])
         write(cluster.start()[0], "")
         cluster.wait_same_history()
@@ -178,6 +180,21 @@ def test_a_wrong_spec_changes_nothing(manage) -> None:
     assert len(leader.client.members()) == 4
 
 
+def test_a_spec_of_only_new_machines_starts_no_second_cluster(manage) -> None:
+    managed = manage(1)
+    old, *new = managed.machines[:4]
+    managed.specify(new)
+    for member in new:
+        member.start()
+    for member in new:
+        says(member, "list both the old and the new members")
+    managed.specify([old, *new])
+    wait_whole(managed.cluster)
+    managed.specify(new)
+    assert old.wait_exit(60) == 0
+    wait_whole(managed.cluster)
+
+
 def test_founders_follow_a_spec_that_changes_while_they_wait(new_cluster: NewCluster) -> None:
     cluster = new_cluster(3)
     spec = cluster[0].directory / "spec.yaml"
@@ -294,8 +311,9 @@ def test_a_repeated_restore_does_not_reuse_revisions(manage) -> None:
     assert member.log().count("restoring a snapshot") == 2
 
 
+@pytest.mark.parametrize("is_readable", [True, False], ids=["with the spec", "without it"])
 @pytest.mark.parametrize("cause", ["restored by hand", "damaged"])
-def test_a_lost_record_does_not_repeat_a_restore(manage, cause: str) -> None:
+def test_a_lost_record_does_not_repeat_a_restore(manage, cause: str, is_readable: bool) -> None:
     managed = manage(1)
     member = managed.cluster[0]
     old = save(member).rename(member.directory / "old.db")
@@ -309,6 +327,8 @@ def test_a_lost_record_does_not_repeat_a_restore(manage, cause: str) -> None:
     else:
         member.wipe()
         restore(member, new, member)
+    if not is_readable:
+        managed.path.unlink()
     member.start()
     says(member, "Remove the request")
     managed.specify()

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from esker.node.config.load import load
 from esker.node.membership.by_spec import decide_by_spec
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import Recovery, parse_spec
+from esker.node.membership.spec import Recovery, Spec, SpecSource, parse_spec
 from esker.node.membership.survey import announcement
 from esker.raft.core.types import Position
 from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
@@ -38,7 +39,7 @@ def decide(
 ) -> Decision:
     heard = Heard([Report(state, url(peer)) for peer, state in peers.items()], seconds)
     flags = flags_of(name, "all members")
-    return decide_by_spec(flags, recovery, directory, heard._replace(new_id=NEW_ID))
+    return decide_by_spec(flags, Spec({}, recovery), directory, heard._replace(new_id=NEW_ID))
 
 
 def stopped(name: str, directory: Directory, recovery: Recovery) -> Description:
@@ -91,7 +92,7 @@ def test_a_recovery_waits_for_members_that_are_running_or_restarting(recovery: R
 
 def test_a_recovery_waits_for_a_running_member_that_the_spec_has_dropped() -> None:
     heard = Heard([Report(real_state("n2"), url("n2"))], inf)
-    decision = decide_by_spec(flags_of("n1", "only itself"), SURVIVOR, files("n1"), heard)
+    decision = decide_by_spec(flags_of("n1", "only itself"), Spec({}, SURVIVOR), files("n1"), heard)
     assert (decision.reason, list(decision.peers)) == (Reason.NOT_STOPPED, ["n2"])
 
 
@@ -167,3 +168,19 @@ def test_which_files_may_be_given_up(
 def test_an_invalid_spec(document: object, error: str) -> None:
     with pytest.raises(ValueError, match=error):
         parse_spec(document)
+
+
+@pytest.mark.parametrize(("last", "listed"), [("n1 n2", ["n1", "n2"]), ("n1", ["n1"])])
+async def test_a_member_that_stops_reads_a_changed_spec_twice(
+    monkeypatch: pytest.MonkeyPatch, last: str, listed: list[str]
+) -> None:
+    """Otherwise a half-written file could make it leave the cluster."""
+    versions = (
+        ({"members": ",".join(f"{name}={url(name)}" for name in names.split())}, {})
+        for names in ("n1 n2", "n1", last)
+    )
+    source = SpecSource(load(["--cluster-spec=spec.yaml"], {}))
+    monkeypatch.setattr(source, "_read", versions.__next__)
+    await source.refresh()
+    await source.catch_up()
+    assert source.spec is not None and list(source.spec.members) == listed
