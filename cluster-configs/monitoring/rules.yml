@@ -107,10 +107,11 @@ groups:
         expr: >
           sum by (namespace, job) (rate(grpc_server_handled_total{job=~".*(esker|etcd).*",grpc_method=~"Put|Txn",grpc_code="ResourceExhausted"}[5m])) > 0
           unless on (namespace, job) rate(esker_prefix_quota_rejected_total{job=~".*(esker|etcd).*"}[5m]) > 0
+          or sum by (namespace, job) (rate(grpc_server_handled_total{job=~".*(esker|etcd).*",grpc_method=~"Put|Txn",grpc_code="DataLoss"}[5m])) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} is rejecting writes because the database is full or the cluster is overloaded."
+          summary: "{{ $labels.job }} is rejecting writes because the database is full or corrupt, or the cluster is overloaded."
           solution: "Run `eskerctl doctor`."
 
       - alert: EskerHistoryNotCompacted

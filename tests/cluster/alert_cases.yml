@@ -150,8 +150,15 @@ EskerWritesRefused:
       grpc_server_handled_total{namespace="a",job="esker-peers",grpc_method="Put",grpc_code="ResourceExhausted"} 0+60x15
       esker_prefix_quota_rejected_total{namespace="b",job="esker-peers",prefix="/events/"} 0+60x15
     fires:
-      esker-peers is rejecting writes because the database is full or the cluster is overloaded.:
+      esker-peers is rejecting writes because the database is full or corrupt, or the cluster is overloaded.:
         { severity: critical, namespace: a, job: esker-peers }
+  the CORRUPT alarm is active, and a prefix is full:
+    series: |
+      grpc_server_handled_total{job="esker",grpc_method="Txn",grpc_code="DataLoss"} 0+60x15
+      esker_prefix_quota_rejected_total{job="esker",prefix="/events/"} 0+60x15
+    fires:
+      esker is rejecting writes because the database is full or corrupt, or the cluster is overloaded.:
+        { severity: critical, job: esker }
   only a prefix is full:
     series: |
       grpc_server_handled_total{job="esker",grpc_method="Txn",grpc_code="ResourceExhausted"} 0+60x15

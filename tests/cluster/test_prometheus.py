@@ -54,7 +54,7 @@ def wait_rejections(prometheus: Prometheus, client: Client, key: bytes, alert: s
     """
 
     def raised() -> bool:
-        with pytest.raises(ApiError, match="space exceeded"):
+        with pytest.raises(ApiError, match=r"space exceeded|corrupt cluster"):
             client.put(key, bytes(100_000))
         return alert in prometheus.alerts()
 
@@ -170,6 +170,14 @@ def test_a_full_database_and_a_full_prefix(new_cluster: NewCluster, tmp_path: Pa
         prometheus.wait_alerts(
             "EskerPrefixQuotaNearlyUsed", without=["EskerWritesRefused", "EskerQuotaNearlyUsed"]
         )
+
+
+def test_a_corrupt_cluster(new_cluster: NewCluster, tmp_path: Path) -> None:
+    member = new_cluster(1).start()[0]
+    alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": member.id}
+    member.client.call("maintenance/alarm", alarm)
+    with scraping(tmp_path, targets([member])) as prometheus:
+        wait_rejections(prometheus, member.client, b"/key", "EskerWritesRefused")
 
 
 def test_a_neglected_cluster(new_cluster: NewCluster, tmp_path: Path) -> None:
