@@ -20,7 +20,7 @@ restore:
   generation: ""
   oldAuth: false
 
-# Any flag from docs/settings.md, without its dashes. For example, `quota-backend-bytes: 4294967296`.
+# Flags from docs/settings.md, without their dashes. For example, `quota-backend-bytes: 4294967296`.
 settings: {}
 
 storage:

@@ -114,6 +114,11 @@ def test_the_text_of_a_request_never_changes(values: str, recovery: Recovery) ->
         ("survivor=esker-3", "must be one of esker-0, esker-1, esker-2"),
         ("restore.to=latest", "needs backup.enabled"),
         ("survivor=esker-1,restore.to=latest", "both set"),
+        ("backup.enabled=true,restore.to=yesterday", "must be latest, a revision, or a time"),
+        ("backup.s3=s3://bucket", "nothing is backed up"),
+        ("settings.force-new-cluster=true", "settings.force-new-cluster cannot be set"),
+        ("replica=5", "replica"),
+        ("backup.enable=true", "enable"),
     ],
 )
 def test_wrong_values(values: str, error: str) -> None:

@@ -1,3 +1,6 @@
+{{- if and .Values.backup.s3 (not .Values.backup.enabled) }}
+  {{- fail "backup.s3 is set, but nothing is backed up. Set backup.enabled=true, or clear backup.s3" }}
+{{- end }}
 {{- if .Values.backup.enabled }}
 {{- $name := printf "%s-backup" (include "esker.name" .) }}
 {{- $backup := .Values.backup }}

@@ -35,6 +35,9 @@ data:
   {{- end }}
   {{- /* Members record this text. If its form changed, they would take it for a new request. */}}
   {{- $parts := include "esker.value" . | splitList "#" }}
+  {{- if not (regexMatch `^(latest|[1-9]\d*|\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:\d\d)?)$` (first $parts)) }}
+    {{- fail "restore.to must be latest, a revision, or a time such as 2026-12-26T03:12:30Z" }}
+  {{- end }}
   {{- $url := printf "%s://%s-backup.%s.svc:2383/snapshot" $scheme $name $.Release.Namespace }}
   {{- if ne (first $parts) "latest" }}
     {{- $url = printf "%s?to=%s" $url (first $parts | urlquery) }}

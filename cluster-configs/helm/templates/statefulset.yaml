@@ -100,6 +100,11 @@ spec:
             - { name: ETCDCTL_CERT, value: /etc/esker/tls/tls.crt }
             - { name: ETCDCTL_KEY, value: /etc/esker/tls/tls.key }
             {{- end }}
+            {{- range list "name" "data-dir" "cluster-spec" "initial-cluster" "initial-advertise-peer-urls" "force-new-cluster" }}
+            {{- if hasKey $.Values.settings . }}
+              {{- fail (printf "settings.%s cannot be set: the chart decides who the members are. See replicas and survivor" .) }}
+            {{- end }}
+            {{- end }}
             {{- range $flag, $value := mergeOverwrite $settings .Values.settings }}
             - name: ETCD_{{ $flag | upper | replace "-" "_" }}
               value: {{ include "esker.value" $value | quote }}
