@@ -51,6 +51,7 @@ class Description(msgspec.Struct):
     - `etcd`: its directory still has etcd's files, which have come this far.
     - `recoveries`: the requests of the cluster spec that its cluster has carried out.
     - `awaits`: the request for which it has stopped.
+    - `unlisted`: the IDs of the members that its cluster spec does not list.
     - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
       only the URLs at which a member has started, which includes the sender's own.
     """
@@ -77,6 +78,7 @@ class Description(msgspec.Struct):
     etcd: EtcdProgress | None = None
     recoveries: list[str] = []
     awaits: str = ""
+    unlisted: list[int] = []
     former_urls: list[str] = []
     ancestor: int = 0
     root: int = 0

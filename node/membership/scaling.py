@@ -5,8 +5,8 @@
       sees its new ID listed          ◄──   adds it as a learner, one at a time
       joins like any new member             promotes it once it has caught up
 
-The leader then removes the members that are not listed. It does the asking, so a process that is
-not in the spec cannot add itself. Every change has to pass the checks of `reconfigure.py`.
+The leader then removes the members that a quorum does not list. It does the asking, so a process
+that is not in the spec cannot add itself. Every change has to pass the checks of `reconfigure.py`.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Scaling(Feature):
                 known = spec
                 self._check_recovery(spec)
                 members = self._members.list()
-                if members and not any(_is_listed(member, spec) for member in members):
+                if members and not any(spec.lists(member) for member in members):
                     log.warning(
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
@@ -129,7 +129,7 @@ class Scaling(Feature):
     async def _add_next(self, spec: Spec) -> None:
         members = self._members.list()
         for member in members:
-            if member.isLearner and _is_listed(member, spec) and self._is_connected(member):
+            if member.isLearner and spec.lists(member) and self._is_connected(member):
                 with suppress(errors.LearnerNotReady):
                     await self._changes.promote(member.ID, CLUSTER)
                     log.info("promoted a member", extra=_fields(member))
@@ -147,15 +147,32 @@ class Scaling(Feature):
         """Wait until all listed members vote. A mistyped URL then costs no member."""
         members = self._members.list()
         voting = urls_of(member for member in members if not member.isLearner)
-        unlisted = [member for member in members if not _is_listed(member, spec)]
+        unlisted = [member for member in members if not spec.lists(member)]
         if unlisted and all(voting.intersection(urls) for urls in spec.members.values()):
             # Those that are down come first, since the quorum may depend on the others.
-            await self._remove(min(unlisted, key=self._is_connected), spec)
+            member = min(unlisted, key=self._is_connected)
+            if await self._is_dropped_by_quorum(member):
+                await self._remove(member, spec)
+            else:
+                self._warnings.warn(
+                    f"not removing member {member.ID:x} yet: this member's cluster spec does not"
+                    " list it, but most members have not read such a spec. Check that all have the"
+                    " same one"
+                )
+
+    async def _is_dropped_by_quorum(self, member: Member) -> bool:
+        """Each machine may have its own copy of the spec, and the leader's may be out of date."""
+        own = self._description()
+        voters = {each.ID: each.peerURLs for each in own.members if not each.isLearner}
+        urls = [url for number in voters.keys() - {own.member} for url in voters[number]]
+        states = [own, *(report.state for report in await ask(self._discovery, urls))]
+        agreeing = {s.member for s in states if s.is_same_cluster(own) and member.ID in s.unlisted}
+        return len(agreeing.intersection(voters)) > len(voters) // 2
 
     async def _hand_over(self, spec: Spec) -> None:
         if self._consensus.is_leader:
             voters = [each for each in self._members.list() if not each.isLearner]
-            staying = [each for each in voters if _is_listed(each, spec)]
+            staying = [each for each in voters if spec.lists(each)]
             if not any(map(self._is_connected, staying)):
                 raise errors.Unhealthy
             await self._consensus.transfer_leadership(max(staying, key=self._is_connected).ID)
@@ -169,17 +186,11 @@ class Scaling(Feature):
 
     def _own_if_unlisted(self, spec: Spec) -> Member | None:
         own = self._members.get(self._consensus.member_id)
-        return None if own is None or _is_listed(own, spec) else own
+        return None if own is None or spec.lists(own) else own
 
     def _is_connected(self, member: Member) -> bool:
         is_own = self._consensus.member_id == member.ID
         return is_own or self._transport.active_since(member.ID) is not None
-
-
-def _is_listed(member: Member, spec: Spec) -> bool:
-    """A member that is listed under its name stays, even at another URL."""
-    listed = (url for urls in spec.members.values() for url in urls)
-    return member.name in spec.members or any(url in member.peerURLs for url in listed)
 
 
 def _fields(member: Member) -> dict[str, str]:

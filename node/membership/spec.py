@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from esker.node.api.messages import Member
 from esker.node.config import values
 from esker.node.config.settings import NodeConfig
 from esker.node.net.kubernetes import CONFIG_MAP, ApiServer
@@ -49,6 +50,11 @@ class Spec(NamedTuple):
     members: dict[str, tuple[str, ...]]
     recovery: Recovery | None = None
 
+    def lists(self, member: Member) -> bool:
+        """A member that is listed under its name stays, even at another URL."""
+        listed = (url for urls in self.members.values() for url in urls)
+        return member.name in self.members or any(url in member.peerURLs for url in listed)
+
 
 def parse_spec(document: object) -> Spec:
     """Raises ValueError unless `document` is a valid spec.
@@ -57,7 +63,7 @@ def parse_spec(document: object) -> Spec:
     Recovery(request='survivor: a#2', by='a', snapshot='')
     """
     if not isinstance(document, dict) or not all(isinstance(v, str) for v in document.values()):
-        raise ValueError("expected lines of the form `key: value`")
+        raise ValueError("expected lines of the form `key: value`, such as `members: a=URL,b=URL`")
     if unknown := document.keys() - _KEYS:
         raise ValueError(f"unknown key {min(unknown)!r}; the keys are {', '.join(_KEYS)}")
     listing, survivor, restore, options = (" ".join(document.get(k, "").split()) for k in _KEYS)

@@ -180,6 +180,20 @@ def test_a_wrong_spec_changes_nothing(manage) -> None:
     assert len(leader.client.members()) == 4
 
 
+def test_one_outdated_copy_of_the_spec_removes_nobody(manage) -> None:
+    cluster = manage(3).cluster
+    outdated = cluster[0]
+    outdated.stop()
+    spec = outdated.directory / "spec.yaml"
+    spec.write_text(f"members: {initial_cluster([outdated])}")
+    outdated.flags["cluster-spec"] = str(spec)
+    outdated.start()
+    wait_whole(cluster)
+    cluster.wait_leader().client.call("maintenance/transfer-leadership", {"targetID": outdated.id})
+    says(outdated, "Check that all have the same one")
+    assert len(outdated.client.members()) == 3
+
+
 def test_a_spec_of_only_new_machines_starts_no_second_cluster(manage) -> None:
     managed = manage(1)
     old, *new = managed.machines[:4]
