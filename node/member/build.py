@@ -155,7 +155,7 @@ class Builder:
         position = (driver or opened.wal_state).position()
         state = description_of(replica, opened.identity, self.process, position)
         state.recoveries = self.recoveries.done
-        if self._source and (spec := self._source.spec):
+        if self._source and (spec := self._source.current):
             state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
         return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())
 

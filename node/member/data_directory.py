@@ -295,6 +295,10 @@ class DataDirectory:
         the preparation fails, and then nothing has changed.
         """
         staged = self._staged
+        if not self._seams.disk.exists(self._config.data_dir):
+            # If staging created it, that would look like somebody else's change, and be repeated.
+            make_directory(self._seams.disk, self._config.data_dir)
+            await self.examine()
         if not self._is_staged:
             log.info("restoring a snapshot", extra={"from": recovery.snapshot})
             try:

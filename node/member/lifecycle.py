@@ -50,6 +50,7 @@ DELETED_SECONDS = 5.0
 """How long an operator who has deleted the data directory gets to put another in its place."""
 RETRY_SECONDS = 10.0
 """The pause after a restore has failed. Each attempt may read the whole backup."""
+_UNCONFIRMED = "The recovery goes ahead once that is readable again. To cancel it, remove its key"
 
 
 async def run_member(
@@ -195,6 +196,10 @@ class _Lifecycle:
             if decision.action is Action.ADOPT:
                 await self._work_on("the conversion of etcd's data", files.adopt(decision))
                 continue
+            if decision.action in (Action.FORCE, Action.RESTORE) and not await self._is_confirmed():
+                await self._waiting.report("its cluster spec", _UNCONFIRMED)
+                await asyncio.sleep(POLL_SECONDS)
+                continue
             if decision.action is Action.RESTORE:
                 await self._work_on("a restore", self._restore(decision, heard))
                 continue
@@ -215,6 +220,12 @@ class _Lifecycle:
             await self._source.poll()
             if self._source.spec != self._spec:
                 raise Restart("the cluster spec has changed", self._memory)
+
+    async def _is_confirmed(self) -> bool:
+        """Whether the spec still says the same. The operator may be withdrawing its request."""
+        assert self._source is not None
+        await self._source.refresh()
+        return self._source.current == self._spec
 
     async def _work_on(self, state: str, work: Coroutine[None, None, None]) -> None:
         """Take a long step. Keep reporting meanwhile, so that probes get a response."""

@@ -138,8 +138,8 @@ _ADVICE = {
     Reason.NOT_A_FOUNDER: Advice(
         "This member has no data, and no member in the cluster spec runs a cluster. Start those"
         " that have the data. To move a cluster, list both the old and the new members until all"
-        " vote. To start a new, EMPTY cluster, restart this member with --initial-cluster set to"
-        " the spec's members, and --initial-cluster-state=new",
+        " vote. To start a new cluster, which is EMPTY unless the spec has a restore, restart this"
+        " member with --initial-cluster set to the spec's members, and --initial-cluster-state=new",
         "its cluster",
     ),
     Reason.RECOVERING: Advice(
@@ -173,7 +173,7 @@ _ADVICE = {
     ),
     Reason.WRONG_SURVIVOR: Advice(
         "This member is named as the survivor, but {peer_names} has more recent data. Name that one"
-        " instead. " + _WITHDRAW,
+        " instead or, if it is gone for good, restart this member. " + _WITHDRAW,
         "another survivor to be named",
     ),
     Reason.NO_SURVIVOR: Advice(
@@ -313,7 +313,10 @@ def advise(
             "force": _FORCE_BY_SPEC,
             "start_over": _START_OVER_BY_SPEC,
             "add_again": "",
-            "rejoin": "list it in the cluster spec, and start it",
+            "rejoin": (
+                "list it in the cluster spec, and start it. If the cluster was founded anew since,"
+                f" these files are not given up by themselves: run {move}, or use an empty volume"
+            ),
             "join": move,
             "settings": "a cluster spec that lists it and that cluster's members",
         }

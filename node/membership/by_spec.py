@@ -10,7 +10,7 @@ makes a request happen once, and is the only license to give up the files of ano
 
 from __future__ import annotations
 
-from esker.node.membership.decision import Action, Decision, Reason, decide
+from esker.node.membership.decision import LISTEN_SECONDS, Action, Decision, Reason, decide
 from esker.node.membership.facts import (
     Cluster,
     Condition,
@@ -36,15 +36,17 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     if spec is None and directory.has_lost_record:
         return Decision(Action.WAIT, Reason.UNRECORDED)
     files, recovery = directory.state, spec.recovery if spec else None
-    peers = filter(None, map(heard.at, flags.peers.values()))
-    related = [state for state in peers if not are_different_tokens(flags.token, state.token)]
+    # The record of an unlisted member counts too: it may be the last one with any data.
+    others = [*(report.state for report in heard.reports), *filter(None, [heard.former])]
+    related = [state for state in others if not are_different_tokens(flags.token, state.token)]
     if recovery and not any(recovery.request in state.recoveries for state in (files, *related)):
         if directory.has_lost_record:
             return Decision(Action.WAIT, Reason.UNRECORDED)
         return _recover(flags, recovery, directory, heard)
+    listed = [state for state in map(heard.at, flags.peers.values()) if state in related]
     later = [state for state in related if _is_later(state, files, recovery)]
     is_superseded = bool(later) and not directory.is_empty
-    for cluster in clusters_in(report for report in heard.reports if report.state in related):
+    for cluster in clusters_in(report for report in heard.reports if report.state in listed):
         if any(_is_later(state, cluster.state, recovery) for state in (files, *later)):
             continue
         if _is_later(cluster.state, files, recovery) and not directory.is_empty:
@@ -64,11 +66,11 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
 
 def _is_later(one: Description, other: Description, recovery: Recovery | None) -> bool:
     """Whether `one` has been recovered since `other`. If each has a request that the other lacks,
-    only the spec can tell.
+    only the spec can tell. A cluster that was founded after `one` merely has no record.
     """
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
-    return set(one.recoveries) > set(other.recoveries)
+    return set(one.recoveries) > set(other.recoveries) and not 0 < one.origin < other.origin
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:
@@ -98,24 +100,30 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
     # The members in the files count too, since the spec may have dropped them just now.
     former = [each for each in files.members if each.name and flags.urls.isdisjoint(each.peerURLs)]
     urls = {each.name: frozenset(each.peerURLs) for each in former} | dict(flags.peers)
-    peers = {name: heard.at(each) for name, each in urls.items()}
+    # A member that has fallen silent may be restarting, so its last word still counts.
+    peers = {name: heard.last_at(each)[0] for name, each in urls.items()}
 
     def decision(action: Action, reason: Reason, *names: str) -> Decision:
         return Decision(action, reason, peers={n: urls[n] for n in names}, recovery=recovery)
 
     def has_stopped(name: str) -> bool:
-        if state := peers[name]:
+        if state := heard.at(urls[name]):
             return state.awaits == recovery.request
         # If this member was wiped, a silent one may be the only one to know that the restore was
         # carried out long ago.
         is_needed = recovery.snapshot and name in flags.peers
-        return not is_needed and heard.seconds >= SILENCE_SECONDS
+        return not is_needed and heard.last_at(urls[name])[1] >= SILENCE_SECONDS
 
     if recovery.by != flags.name:
         return decision(Action.WAIT, Reason.RECOVERING)
     if missing := [name for name in peers if not has_stopped(name)]:
         return decision(Action.WAIT, Reason.NOT_STOPPED, *missing)
     if recovery.snapshot:
+        has_files = any(state and state.cluster for state in peers.values())
+        if flags.is_existing and directory.is_empty and not has_files:
+            return decision(Action.WAIT, Reason.NOT_A_FOUNDER)
+        if heard.seconds < LISTEN_SECONDS:  # An unlisted member with the record may make contact.
+            return decision(Action.WAIT, Reason.LISTENING)
         return decision(Action.RESTORE, Reason.REQUESTED)
     better = {
         name: (len(state.recoveries), state.position.last)

@@ -192,6 +192,7 @@ class Heard(NamedTuple):
     - `is_claimed_by_etcd`: it has heard from etcd, or from a member with etcd's files, however long
       ago. Such a peer falls silent while it is being switched.
     - `was_reached`: it has been dialed at some time, by a peer or by itself.
+    - `last`: by URL, the latest response, however long ago, and the value of `seconds` then.
     """
 
     reports: Sequence[Report] = ()
@@ -202,10 +203,21 @@ class Heard(NamedTuple):
     is_dialed_by_etcd: bool = False
     is_claimed_by_etcd: bool = False
     was_reached: bool = False
+    last: Mapping[str, tuple[Description, float]] = {}
 
     def at(self, urls: Urls) -> Description | None:
         """What the process at one of these URLs has said, or None if it is silent."""
         return next((report.state for report in self.reports if report.url in urls), None)
+
+    def last_at(self, urls: Urls) -> tuple[Description | None, float]:
+        """What the process at one of these URLs has said last, and how many seconds ago. If it has
+        never responded, that is the time since this one began to listen.
+        """
+        if state := self.at(urls):
+            return state, 0.0
+        found = (self.last[url] for url in urls if url in self.last)
+        state, at = max(found, key=lambda each: each[1], default=(None, 0.0))
+        return state, self.seconds - at
 
     def logs_in(self, cluster: Cluster) -> dict[int, Description]:
         """By ID, the latest word of each member of `cluster` that responds and has its log."""

@@ -81,7 +81,7 @@ class Scaling(Feature):
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
                     )
-            if spec is not None and spec == self._source.latest and self._consensus.is_leader:
+            if (spec := self._source.current) and self._consensus.is_leader:
                 try:
                     await self._add_next(spec)
                     await self._remove_next(spec)
@@ -142,6 +142,11 @@ class Scaling(Feature):
                 await self._changes.admit(learner)
                 log.info("added a member as a learner", extra=_fields(learner))
                 return
+            if offer.members and not offer.is_same_cluster(own):
+                self._warnings.warn(
+                    f"not adding {url}: it has the data of another cluster, perhaps of an earlier"
+                    " one. If you do not need that data, give that member an empty volume"
+                )
 
     async def _remove_next(self, spec: Spec) -> None:
         """Wait until all listed members vote. A mistyped URL then costs no member."""

@@ -91,20 +91,25 @@ class SpecSource:
     """Reads the spec that `--cluster-spec` names.
 
     - `spec`: the version in force, or None until one has been read.
-    - `latest`: the version that was read last. It comes into force when it is read again, because
-      a file may have been half written.
+    - `_latest`: the version that was read last, or None if that has failed. It comes into force
+      when it is read again, because a file may have been half written.
     - `addresses`: in Kubernetes, the current IP addresses of the members' host names.
     """
 
     def __init__(self, config: NodeConfig) -> None:
         self.spec: Spec | None = None
-        self.latest: Spec | None = None
+        self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
         self._place = config.cluster_spec
         self._own_host = urlsplit(config.own_peer_urls[0]).hostname or ""
         self._now: Callable[[], float] = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
         self._due_at = 0.0
+
+    @property
+    def current(self) -> Spec | None:
+        """The version in force, unless the last attempt has read something else, or nothing."""
+        return self.spec if self.spec == self._latest else None
 
     async def poll(self) -> None:
         """Call `refresh` if that is due."""
@@ -114,24 +119,24 @@ class SpecSource:
     async def catch_up(self) -> None:
         """Read the spec now and, if it has changed, again after a moment."""
         await self.refresh()
-        if self.latest != self.spec:
+        if self._latest not in (self.spec, None):
             await asyncio.sleep(_CONFIRM_SECONDS)
             await self.refresh()
 
     async def refresh(self) -> None:
         """Read the spec. If it is unreadable or invalid, log that and keep the one in force."""
-        before = self.latest
+        before = self._latest
         try:
             document, self.addresses = await asyncio.to_thread(self._read)
-            self.latest = parse_spec(document)
+            self._latest = parse_spec(document)
         except (OSError, ValueError) as error:
-            self.latest, self.addresses = self.spec, {}
+            self._latest, self.addresses = None, {}
             self._warnings.warn(
                 f"cannot use --cluster-spec {self._place}, so the cluster is neither scaled nor"
                 f" recovered: {error}"
             )
-        if self.spec is None or self.latest == before:
-            self.spec = self.latest
+        if self._latest and (self.spec is None or self._latest == before):
+            self.spec = self._latest
         self._due_at = self._now() + POLL_SECONDS
 
     def _read(self) -> tuple[object, Mapping[str, str]]:

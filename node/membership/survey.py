@@ -123,6 +123,8 @@ class Survey:
     def reset_clock(self) -> None:
         """Be as patient as after a start, because the directory has changed."""
         self._began = self._now()
+        last = {url: (state, 0.0) for url, (state, _) in self._heard.last.items()}
+        self._heard = self._heard._replace(last=last)
 
     def _hear(self, data: bytes) -> None:
         state = read_told(data)
@@ -137,6 +139,7 @@ class Survey:
         reports = await ask(self._discovery, former_peers(self.flags, directory.state).union(urls))
         self._forget_replaced(reports)
         now = self._now()
+        last = {report.url: (report.state, now - self._began) for report in reports}
         reports += [Report(state) for state, at in self._told.values() if now < at + TOLD_SECONDS]
         await self._add_aliases(reports)
         is_claimed = any(report.state.etcd for report in reports)
@@ -147,6 +150,7 @@ class Survey:
             is_dialed_by_etcd=any(report.state.etcd == RUNS_ETCD for report in reports),
             is_claimed_by_etcd=is_claimed or self._heard.is_claimed_by_etcd,
             was_reached=is_reached or self._heard.was_reached,
+            last={**self._heard.last, **last},
         )
         return self._heard
 

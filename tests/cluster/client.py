@@ -84,13 +84,16 @@ class Client:
     def send(self, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
         """Send a raw request and return (HTTP status, body). On failure, close the connection."""
         try:
-            headers = {"Authorization": self.token} if self.token else {}
-            self._connection.request(method, path, body, headers)
+            self._request(method, path, body)
             response = self._connection.getresponse()
             return response.status, response.read()
         except NO_RESPONSE:
             self._connection.close()
             raise
+
+    def _request(self, method: str, path: str, body: bytes | None) -> None:
+        headers = {"Authorization": self.token} if self.token else {}
+        self._connection.request(method, path, body, headers)
 
     def call(self, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
         """Make a v3 call, such as `kv/range`."""
@@ -214,7 +217,7 @@ class Client:
 
     def snapshot(self) -> Iterator[bytes]:
         """Yield a snapshot's chunks. The connection is unusable unless all of them are read."""
-        self._connection.request("POST", "/v3/maintenance/snapshot", b"{}")
+        self._request("POST", "/v3/maintenance/snapshot", b"{}")
         response = self._connection.getresponse()
         if response.status != http.client.OK:
             _checked(response.status, response.read())

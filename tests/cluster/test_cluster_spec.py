@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 import ssl
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterable
@@ -12,14 +13,16 @@ from pathlib import Path
 import pytest
 
 from esker.launcher import initial_cluster
+from esker.node.membership.by_spec import SILENCE_SECONDS
 from esker.node.runtime.failpoint import EXIT_CODE
 from tests.cluster.backups import BackupProcess
 from tests.cluster.certificates import Authority
+from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.operating import restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
-from tests.cluster.test_auth import CHEAP, switch_on
+from tests.cluster.test_auth import CHEAP, become, log_in, switch_on, wait_known
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -64,6 +67,13 @@ class Managed:
         for member in members:
             member.wipe()
             member.start()
+
+    def restore(self) -> Path:
+        """Restore a new snapshot, and return its path."""
+        snapshot = save(self.cluster[0])
+        self.specify(restore=snapshot)
+        wait_recovered(self.cluster, str(snapshot))
+        return snapshot
 
     def restart(self) -> None:
         for member in self.cluster:
@@ -194,18 +204,35 @@ def test_one_outdated_copy_of_the_spec_removes_nobody(manage) -> None:
     assert len(outdated.client.members()) == 3
 
 
-def test_a_spec_of_only_new_machines_starts_no_second_cluster(manage) -> None:
+@pytest.mark.parametrize("has_restore", [False, True], ids=["plain", "with an old restore"])
+def test_a_spec_of_only_new_machines_starts_no_second_cluster(manage, has_restore: bool) -> None:
     managed = manage(1)
     old, *new = managed.machines[:4]
-    managed.specify(new)
+    more = {"restore": managed.restore()} if has_restore else {}
+    managed.specify(new, **more)
     for member in new:
         member.start()
-    for member in new:
-        says(member, "list both the old and the new members")
-    managed.specify([old, *new])
+    says(new[0], "list both the old and the new members")
+    managed.specify([old, *new], **more)
     wait_whole(managed.cluster)
-    managed.specify(new)
+    managed.specify(new, **more)
     assert old.wait_exit(60) == 0
+    wait_whole(managed.cluster)
+
+
+def test_old_volumes_are_not_given_up_for_a_cluster_that_came_back_empty(manage) -> None:
+    managed = manage(3)
+    first, *others = managed.machines[:3]
+    managed.scale(1)
+    managed.lose(first)
+    first.wait_healthy()
+    write(first, "")
+    managed.specify([first, *others])
+    for member in others:
+        member.allowed_exits.add(1)
+        member.start()
+    wait_until("one has advice", lambda: any("empty volume" in m.log() for m in managed.cluster))
+    managed.lose(*others)
     wait_whole(managed.cluster)
 
 
@@ -282,7 +309,11 @@ def test_a_survivor_that_lags_is_not_forced(manage) -> None:
         says(member, "waiting for a recovery")
     lagging.start()
     says(lagging, "has more recent data")
+    for member in others:
+        member.kill()
+    time.sleep(SILENCE_SECONDS + 2)
     managed.specify()
+    cluster.start()
     wait_whole(cluster)
     assert value_of(lagging, b"only") == b"on the others"
 
@@ -309,6 +340,53 @@ def test_a_restore_happens_once(manage) -> None:
     wait_whole(cluster)
     assert value_of(first, b"color") == b"right"
     assert first.log().count("restoring a snapshot") == 1
+
+
+def test_an_old_restore_is_not_repeated_by_the_only_listed_member(manage) -> None:
+    """It has lost its volume, and the others are departing."""
+    managed = manage(3)
+    snapshot, (first, *others) = managed.restore(), managed.cluster
+    first.client.put(b"color", b"later")
+    first.kill()
+    first.wipe()
+    managed.specify([first], restore=snapshot)
+    first.start()
+    assert [member.wait_exit(60) for member in others] == [0, 0]
+    wait_whole(managed.cluster)
+    assert value_of(first, b"color") == b"later"
+
+
+def test_a_restore_waits_while_the_spec_is_unreadable(manage, tmp_path: Path) -> None:
+    managed = manage(1)
+    member, late = managed.cluster[0], tmp_path / "late.db"
+    snapshot = save(member)
+    member.client.put(b"color", b"later")
+    managed.specify(restore=late)
+    says(member, "cannot restore")
+    managed.path.write_text("")
+    snapshot.rename(late)
+    says(member, "waiting for its cluster spec")
+    managed.specify()
+    member.wait_healthy()
+    assert value_of(member, b"color") == b"later"
+
+
+def test_a_new_cluster_starts_from_a_snapshot_with_its_users(
+    manage, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    original = manage(1, **CHEAP).cluster
+    switch_on(original)
+    cluster, spec = new_cluster(3, **CHEAP), tmp_path / "new.yaml"
+    spec.write_text(f"members: {initial_cluster(cluster)}\nrestore: {save(original[0])}")
+    for member in cluster:
+        member.flags["cluster-spec"] = str(spec)
+    for member in cluster.start():
+        with pytest.raises(ApiError, match="user name is empty"):
+            member.client.get(b"any")
+    become(cluster, log_in(cluster[0].client, "root"))
+    wait_known(cluster, cluster[0].client.token)
+    wait_whole(cluster)
+    assert cluster[0].log().count("restoring a snapshot") == 1
 
 
 def test_a_repeated_restore_does_not_reuse_revisions(manage) -> None:

@@ -96,6 +96,25 @@ def test_a_recovery_waits_for_a_running_member_that_the_spec_has_dropped() -> No
     assert (decision.reason, list(decision.peers)) == (Reason.NOT_STOPPED, ["n2"])
 
 
+@pytest.mark.parametrize(
+    ("position", "silence", "reason"),
+    [
+        (Position(), 1, Reason.NOT_STOPPED),
+        (Position(), 11, Reason.REQUESTED),
+        (Position(1, 1, 1), 11, Reason.WRONG_SURVIVOR),
+    ],
+)
+def test_a_member_that_falls_silent(position: Position, silence: int, reason: Reason) -> None:
+    last = {url("n2"): (stopped("n2", files("n2", position=position), SURVIVOR), 60.0)}
+    heard, flags = Heard(seconds=60 + silence, last=last), flags_of("n1", "all members")
+    assert decide_by_spec(flags, Spec({}, SURVIVOR), files("n1"), heard).reason is reason
+
+
+def test_a_cluster_that_was_founded_later_ignores_the_record_on_an_old_volume() -> None:
+    own, old = files("n1", members=[N1], cluster=5, origin=5), real_state("n2")
+    assert decide("n1", own, n2=replace(old, recoveries=["r"])).action is Action.OPEN
+
+
 def test_only_a_survivor_goes_on_without_a_silent_member() -> None:
     actions = [decide("n1", files("n1"), recovery).action for recovery in (SURVIVOR, RESTORE)]
     assert actions == [Action.FORCE, Action.WAIT]
@@ -115,6 +134,12 @@ def test_files_from_before_a_recovery_are_never_served(kind: str, recovery: Reco
     seated = replace(running, members=[N1, replace(N2, ID=NEW_ID, name="")])
     reasons = [decide("n2", old, recovery, n1=n1).reason for n1 in (starting, running, seated)]
     assert reasons == [Reason.RECOVERED, Reason.NOT_ADDED, Reason.REPLACED]
+
+
+def test_nor_are_they_served_if_the_recovered_member_can_only_dial_out() -> None:
+    heard = Heard([Report(alone(cluster=5, origin=5, recoveries=[RESTORE.request]))], inf)
+    decision = decide_by_spec(flags_of("n2", "all members"), Spec({}, RESTORE), files("n2"), heard)
+    assert decision.reason is Reason.RECOVERED
 
 
 @pytest.mark.parametrize(("requested", "is_offered"), [("a", True), ("b", False), ("", False)])
