@@ -5,7 +5,8 @@
                                      the others offer it new IDs, and join as in a scale-up
 
 A member records a recovery when it carries it out, or joins a cluster that has recorded it. That
-makes a request happen once, and is the only license to give up the files of another cluster.
+makes a request happen once. The files of another cluster are given up only for a cluster that has
+recorded a request, and only while the spec still has that request.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from esker.node.membership.facts import (
     are_different_tokens,
     clusters_in,
 )
+from esker.node.membership.kinship import have_same_ancestor
 from esker.node.membership.peers import Description
 from esker.node.membership.spec import Recovery, Spec
 
@@ -50,6 +52,8 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
         if any(_is_later(state, cluster.state, recovery) for state in (files, *later)):
             continue
         if _is_later(cluster.state, files, recovery) and not directory.is_empty:
+            if _may_have_own_writes(directory, cluster, recovery):
+                return Decision(Action.WAIT, Reason.SUPERSEDED, cluster)
             return _with_new_id(flags, heard, cluster)
         if not is_superseded and _is_outside(flags, directory, cluster):
             return _with_new_id(flags, heard, cluster)
@@ -66,11 +70,25 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
 
 def _is_later(one: Description, other: Description, recovery: Recovery | None) -> bool:
     """Whether `one` has been recovered since `other`. If each has a request that the other lacks,
-    only the spec can tell. A cluster that was founded after `one` merely has no record.
+    only the spec can tell. An unrelated cluster that was founded after `one` merely has no record.
     """
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
-    return set(one.recoveries) > set(other.recoveries) and not 0 < one.origin < other.origin
+    is_founded_later = 0 < one.origin < other.origin and not have_same_ancestor(one, other)
+    return set(one.recoveries) > set(other.recoveries) and not is_founded_later
+
+
+def _may_have_own_writes(directory: Directory, later: Cluster, recovery: Recovery | None) -> bool:
+    """Whether files from before a recovery may have writes that nobody has asked to discard.
+
+    Only the request keeps the old members from serving. If damaged files have such writes, then so
+    do those of another member.
+    """
+    files = directory.state
+    if recovery and recovery.request not in files.recoveries:
+        return False
+    has_only_lost_record = files.origin == later.state.origin != 0
+    return directory.condition is not Condition.DAMAGED and not has_only_lost_record
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:

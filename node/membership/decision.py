@@ -103,6 +103,7 @@ class Reason(Enum):
     SEAT_UNUSED = "seat-unused"
     SEAT_USED = "seat-used"
     SIBLING = "sibling"
+    SUPERSEDED = "superseded"
     TAKEN = "taken"
     TWIN = "twin"
     UNDONE = "undone"

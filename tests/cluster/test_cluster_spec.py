@@ -20,7 +20,7 @@ from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-from tests.cluster.operating import restore, save, says, wait_whole
+from tests.cluster.operating import follow, restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
 from tests.cluster.test_auth import CHEAP, become, log_in, switch_on, wait_known
 
@@ -291,11 +291,50 @@ def test_lost_members_return_with_their_old_files(manage) -> None:
     says(survivor, "forced a new one-member cluster")
     survivor.wait_healthy()
     survivor.client.put(b"after", b"the recovery")
-    managed.specify()
     for member in lost:
         member.start()
     wait_recovered(cluster, "survivor: n1")
     assert [value_of(member, b"after") for member in lost] == [b"the recovery"] * 2
+
+
+@pytest.mark.parametrize("kept", ["recovered", "old"])
+def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files(
+    manage, kept: str
+) -> None:
+    managed = manage(3)
+    survivor, *lost = cluster = managed.cluster
+    for member in lost:
+        member.kill()
+    managed.specify(survivor=survivor.name)
+    says(survivor, "forced a new one-member cluster")
+    survivor.wait_healthy()
+    survivor.client.put(b"history", b"recovered")
+    survivor.stop()
+    managed.specify()
+    for member in lost:
+        member.allowed_exits.add(1)
+        member.start()
+    lost[0].wait_healthy()
+    lost[0].client.put(b"history", b"old")
+    for member in lost:
+        member.stop()
+    survivor.start()
+    survivor.wait_healthy()
+    for member in lost:
+        member.start()
+    advice = [says(member, "may have taken writes since") for member in lost]
+    assert not any(list(member.data_dir.glob("member/*.damaged-*")) for member in lost)
+
+    if kept == "recovered":
+        for line in advice:
+            follow(line, "mv")
+    else:
+        survivor.stop()
+        survivor.wipe()
+        managed.specify(survivor=lost[0].name)
+        survivor.start()
+    wait_recovered(cluster, "survivor: ")
+    assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
 
 
 def test_a_survivor_that_lags_is_not_forced(manage) -> None:

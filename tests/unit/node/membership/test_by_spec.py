@@ -115,6 +115,14 @@ def test_a_cluster_that_was_founded_later_ignores_the_record_on_an_old_volume() 
     assert decide("n1", own, n2=replace(old, recoveries=["r"])).action is Action.OPEN
 
 
+def test_a_recovery_counts_although_its_clock_was_behind() -> None:
+    own = files("n1", origin=9)
+    recovered = files("n2", origin=5, ancestor=9, recoveries=["r"])
+    n2 = stopped("n2", recovered, SURVIVOR)
+    assert decide("n1", own, n2=n2).reason is Reason.RECOVERED
+    assert decide("n1", own, SURVIVOR, n2=n2).reason is Reason.WRONG_SURVIVOR
+
+
 def test_only_a_survivor_goes_on_without_a_silent_member() -> None:
     actions = [decide("n1", files("n1"), recovery).action for recovery in (SURVIVOR, RESTORE)]
     assert actions == [Action.FORCE, Action.WAIT]
@@ -125,18 +133,39 @@ def test_a_member_that_waits_for_a_recovery_helps_nobody_to_found_a_cluster() ->
     assert decide("n1", files("n1", "empty"), n2=n2, n3=n3).reason is Reason.MISSING_PEERS
 
 
-@pytest.mark.parametrize("recovery", [RESTORE, None], ids=["still requested", "withdrawn"])
 @pytest.mark.parametrize("kind", ["intact", "damaged", "diverged"])
-def test_files_from_before_a_recovery_are_never_served(kind: str, recovery: Recovery) -> None:
+def test_files_from_before_a_recovery_are_never_served(kind: str) -> None:
     old, record = files("n2", kind), [RESTORE.request]
     starting = Description(0, [], recoveries=record)
     running = alone(cluster=5, origin=5, recoveries=record)
     seated = replace(running, members=[N1, replace(N2, ID=NEW_ID, name="")])
-    reasons = [decide("n2", old, recovery, n1=n1).reason for n1 in (starting, running, seated)]
+    reasons = [decide("n2", old, RESTORE, n1=n1).reason for n1 in (starting, running, seated)]
     assert reasons == [Reason.RECOVERED, Reason.NOT_ADDED, Reason.REPLACED]
 
 
-def test_nor_are_they_served_if_the_recovered_member_can_only_dial_out() -> None:
+@pytest.mark.parametrize(
+    ("own", "recovery", "reason"),
+    [
+        pytest.param(files("n2"), None, Reason.SUPERSEDED, id="intact"),
+        pytest.param(files("n2", "diverged"), None, Reason.SUPERSEDED, id="diverged"),
+        pytest.param(
+            files("n2", recoveries=[SURVIVOR.request]), SURVIVOR, Reason.SUPERSEDED, id="rollback"
+        ),
+        pytest.param(files("n2", "damaged"), None, Reason.NOT_ADDED, id="damaged"),
+        pytest.param(files("n2", "empty"), None, Reason.NOT_ADDED, id="empty"),
+        pytest.param(
+            files("n2", cluster=5, origin=5), None, Reason.NOT_ADDED, id="only the record is lost"
+        ),
+    ],
+)
+def test_once_the_request_is_cleared_usable_files_are_kept(
+    own: Directory, recovery: Recovery | None, reason: Reason
+) -> None:
+    running = alone(cluster=5, origin=5, recoveries=[RESTORE.request, SURVIVOR.request])
+    assert decide("n2", own, recovery, n1=running).reason is reason
+
+
+def test_old_files_are_not_served_if_the_recovered_member_can_only_dial_out() -> None:
     heard = Heard([Report(alone(cluster=5, origin=5, recoveries=[RESTORE.request]))], inf)
     decision = decide_by_spec(flags_of("n2", "all members"), Spec({}, RESTORE), files("n2"), heard)
     assert decision.reason is Reason.RECOVERED
