@@ -154,11 +154,9 @@ _ADVICE = {
     ),
     Reason.SUPERSEDED: Advice(
         "{data_dir} is from before {cluster} was recovered. The cluster spec no longer has that"
-        " request, so the old members may have taken writes since. To join that cluster without"
-        " them, run {move}, or use an empty volume. To continue from the old files instead, and"
-        " give up what that cluster has taken, stop its members, empty their volumes, and name this"
-        " member as the survivor",
-        "a choice between two histories",
+        " request, so the old members may have taken writes since. This member stays down. To join"
+        " that cluster, and give up any such writes, run {move} or use an empty volume, and start"
+        " it again." + _KEEP
     ),
     Reason.UNDONE: Advice(
         "{data_dir} was recovered, but {cluster} is from before that, and is running again. To"

@@ -21,7 +21,6 @@ from esker.node.membership.facts import (
     are_different_tokens,
     clusters_in,
 )
-from esker.node.membership.kinship import have_same_ancestor
 from esker.node.membership.peers import Description
 from esker.node.membership.spec import Recovery, Spec
 
@@ -53,7 +52,7 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
             continue
         if _is_later(cluster.state, files, recovery) and not directory.is_empty:
             if _may_have_own_writes(directory, cluster, recovery):
-                return Decision(Action.WAIT, Reason.SUPERSEDED, cluster)
+                return Decision(Action.EXIT, Reason.SUPERSEDED, cluster)
             return _with_new_id(flags, heard, cluster)
         if not is_superseded and _is_outside(flags, directory, cluster):
             return _with_new_id(flags, heard, cluster)
@@ -70,25 +69,36 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
 
 def _is_later(one: Description, other: Description, recovery: Recovery | None) -> bool:
     """Whether `one` has been recovered since `other`. If each has a request that the other lacks,
-    only the spec can tell. An unrelated cluster that was founded after `one` merely has no record.
+    only the spec can tell.
     """
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
-    is_founded_later = 0 < one.origin < other.origin and not have_same_ancestor(one, other)
-    return set(one.recoveries) > set(other.recoveries) and not is_founded_later
+    return set(one.recoveries) > set(other.recoveries) and not _has_started_over(other, one)
+
+
+def _has_started_over(new: Description, old: Description) -> bool:
+    """Whether `new` has no record because it was founded, or restored by hand, after `old`.
+
+    Origins are clock times, so they count only if nothing else tells.
+    """
+    if new.recoveries or old.ancestor == new.origin != 0:
+        return False
+    is_unused_restore = bool(new.source) and not new.origin
+    return is_unused_restore or 0 < old.origin < new.origin
 
 
 def _may_have_own_writes(directory: Directory, later: Cluster, recovery: Recovery | None) -> bool:
     """Whether files from before a recovery may have writes that nobody has asked to discard.
 
-    Only the request keeps the old members from serving. If damaged files have such writes, then so
-    do those of another member.
+    Only the request keeps the old members from serving. A removed member has taken no writes, and
+    if damaged files have any, then so do those of another member.
     """
     files = directory.state
     if recovery and recovery.request not in files.recoveries:
         return False
-    has_only_lost_record = files.origin == later.state.origin != 0
-    return directory.condition is not Condition.DAMAGED and not has_only_lost_record
+    if files.origin == later.state.origin != 0:
+        return False  # Only their record is lost.
+    return directory.can_be_forced or directory.condition is Condition.DIVERGED
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:

@@ -135,7 +135,7 @@ class Decision(NamedTuple):
     @property
     def gives_way(self) -> bool:
         """Whether the member's cluster must stop for another one, and stay down."""
-        return self.reason in (Reason.TWIN, Reason.ETCD_TWIN, Reason.SIBLING)
+        return self.reason in (Reason.TWIN, Reason.ETCD_TWIN, Reason.SIBLING, Reason.SUPERSEDED)
 
 
 _OPEN = Decision(Action.OPEN, Reason.INTACT)

@@ -38,13 +38,10 @@ def has_recovered(one: Description, other: Description) -> bool:
     return bool(one.dropped_urls or other.dropped_urls or _share_a_past(one, other))
 
 
-def have_same_ancestor(one: Description, other: Description) -> bool:
-    """A cluster that was never forced or restored counts as its own ancestor."""
-    return (one.ancestor or one.origin) == (other.ancestor or other.origin) != 0
-
-
 def _share_a_past(one: Description, other: Description) -> bool:
-    return have_same_ancestor(one, other) or any(
+    if (one.ancestor or one.origin) == (other.ancestor or other.origin) != 0:
+        return True
+    return any(
         _was_restored_over(first, second) or _has_left(first, second)
         for first, second in ((one, other), (other, one))
     )

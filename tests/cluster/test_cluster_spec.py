@@ -297,7 +297,7 @@ def test_lost_members_return_with_their_old_files(manage) -> None:
     assert [value_of(member, b"after") for member in lost] == [b"the recovery"] * 2
 
 
-@pytest.mark.parametrize("kept", ["recovered", "old"])
+@pytest.mark.parametrize("kept", ["recovered", "old", "old, by the spec"])
 def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files(
     manage, kept: str
 ) -> None:
@@ -322,19 +322,23 @@ def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files
     survivor.wait_healthy()
     for member in lost:
         member.start()
-    advice = [says(member, "may have taken writes since") for member in lost]
-    assert not any(list(member.data_dir.glob("member/*.damaged-*")) for member in lost)
+        assert member.wait_exit() == 1
+    survivor.stop()
 
-    if kept == "recovered":
-        for line in advice:
-            follow(line, "mv")
-    else:
-        survivor.stop()
+    # They stay down, even while the survivor is silent.
+    for member in lost:
+        member.start()
+        assert member.wait_exit() == 1
+        advice = says(member, "may have taken writes since")
+        if kept != "old, by the spec":
+            follow(advice, "mv" if kept == "recovered" else "rm")
+    if kept != "recovered":
         survivor.wipe()
+    if kept == "old, by the spec":
         managed.specify(survivor=lost[0].name)
-        survivor.start()
-    wait_recovered(cluster, "survivor: ")
-    assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
+    wait_whole(cluster.start())
+    expected = b"recovered" if kept == "recovered" else b"old"
+    assert [value_of(member, b"history") for member in cluster] == [expected] * 3
 
 
 def test_a_survivor_that_lags_is_not_forced(manage) -> None:

@@ -110,14 +110,28 @@ def test_a_member_that_falls_silent(position: Position, silence: int, reason: Re
     assert decide_by_spec(flags, Spec({}, SURVIVOR), files("n1"), heard).reason is reason
 
 
-def test_a_cluster_that_was_founded_later_ignores_the_record_on_an_old_volume() -> None:
-    own, old = files("n1", members=[N1], cluster=5, origin=5), real_state("n2")
-    assert decide("n1", own, n2=replace(old, recoveries=["r"])).action is Action.OPEN
+@pytest.mark.parametrize(
+    "own",
+    [
+        pytest.param(files("n1", members=[N1], cluster=5, origin=5), id="founded"),
+        pytest.param(files("n1", cluster=5, origin=5, ancestor=1, source="x"), id="restored"),
+        pytest.param(files("n1", "restored", ancestor=1, source="x"), id="restored just now"),
+    ],
+)
+def test_a_cluster_that_has_started_over_ignores_the_record_on_an_old_volume(
+    own: Directory,
+) -> None:
+    old = replace(real_state("n2"), origin=2, ancestor=1, recoveries=["r"])
+    assert decide("n1", own, n2=old).action is Action.OPEN
 
 
-def test_a_recovery_counts_although_its_clock_was_behind() -> None:
-    own = files("n1", origin=9)
-    recovered = files("n2", origin=5, ancestor=9, recoveries=["r"])
+@pytest.mark.parametrize(
+    "own",
+    [files("n1", origin=9), files("n1", origin=10, ancestor=9, recoveries=["q"])],
+    ids=["the first", "the second"],
+)
+def test_a_recovery_counts_although_its_clock_was_behind(own: Directory) -> None:
+    recovered = files("n2", origin=5, ancestor=9, recoveries=["q", "r"])
     n2 = stopped("n2", recovered, SURVIVOR)
     assert decide("n1", own, n2=n2).reason is Reason.RECOVERED
     assert decide("n1", own, SURVIVOR, n2=n2).reason is Reason.WRONG_SURVIVOR
@@ -152,6 +166,7 @@ def test_files_from_before_a_recovery_are_never_served(kind: str) -> None:
             files("n2", recoveries=[SURVIVOR.request]), SURVIVOR, Reason.SUPERSEDED, id="rollback"
         ),
         pytest.param(files("n2", "damaged"), None, Reason.NOT_ADDED, id="damaged"),
+        pytest.param(files("n2", members=[N1]), None, Reason.NOT_ADDED, id="removed"),
         pytest.param(files("n2", "empty"), None, Reason.NOT_ADDED, id="empty"),
         pytest.param(
             files("n2", cluster=5, origin=5), None, Reason.NOT_ADDED, id="only the record is lost"
