@@ -174,8 +174,13 @@ def test_the_cases_use_only_series_that_exist(new_cluster: NewCluster, tmp_path:
     client.call("maintenance/quota/prefix", quota)
     with pytest.raises(ApiError):
         client.put(b"/large", b"")
+    put = [{"request_put": {"key": b64(b"/large")}}]
     with pytest.raises(ApiError):
-        client.txn(success=[{"request_put": {"key": b64(b"/large")}}])
+        client.txn(success=put)
+    alarm = {"action": "ACTIVATE", "alarm": "CORRUPT", "memberID": cluster[0].id}
+    client.call("maintenance/alarm", alarm)
+    with pytest.raises(ApiError, match="corrupt cluster"):
+        client.txn(success=put)
     of_backup = [sample for family in Status().collect() for sample in family.samples]
     lines = "\n".join(case["series"] for cases in CASES.values() for case in cases.values())
     assert missing(lines, samples(cluster) + of_backup) == []
