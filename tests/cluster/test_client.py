@@ -147,6 +147,8 @@ async def test_logins(kv: Client, member: Member) -> None:
                 rpcs.USER_CHANGE_PASSWORD, m.AuthUserChangePasswordRequest("root", "one")
             )
             await asyncio.to_thread(member.restart)
+            # A write that is sent before the client has noticed the restart has an unknown outcome.
+            await asyncio.to_thread(member.wait_healthy)
             await root.put("a", "2")
             assert [(await anext(watch)).kv.value for _ in range(2)] == [b"1", b"2"]
     async with esker.connect(member.endpoint, user="root", password="two", **PATIENCE) as wrong:
