@@ -16,6 +16,7 @@ import os
 from asyncio import base_events
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
 from tests.faulty_disk import PowerCut
@@ -121,6 +122,7 @@ class SimLoop(base_events.BaseEventLoop):
         self._clock_resolution = 1e-9
         self._executor_seconds = executor_seconds
         self.set_task_factory(_task)
+        self.task_numbers = count()
         self.errors: list[BaseException] = []
 
     def time(self) -> float:
@@ -206,8 +208,22 @@ class SimLoop(base_events.BaseEventLoop):
         """Do nothing: garbage collection timing must not affect the run."""
 
 
-def _task(loop: asyncio.AbstractEventLoop, coroutine: Any, **kwargs: Any) -> asyncio.Task[Any]:
-    task = asyncio.Task(coroutine, loop=loop, **kwargs)
+class _Task(asyncio.Task[Any]):
+    """A task that is hashed by its number instead of its address.
+
+    A `TaskGroup` keeps its tasks in a set, and cancels them in that set's order.
+    """
+
+    def __init__(self, coroutine: Any, *, loop: SimLoop, **kwargs: Any) -> None:
+        self._number = next(loop.task_numbers)
+        super().__init__(coroutine, loop=loop, **kwargs)
+
+    def __hash__(self) -> int:
+        return self._number
+
+
+def _task(loop: Any, coroutine: Any, **kwargs: Any) -> asyncio.Task[Any]:
+    task = _Task(coroutine, loop=loop, **kwargs)
     context = kwargs.get("context")
     life = context.get(_LIFE) if context is not None else _LIFE.get()
     if life is not None:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import subprocess
 import sys
+from contextlib import closing, suppress
 from functools import cache
 
 import pytest
 
 from tests.simulation import simulator
+from tests.simulation.sim_loop import SimLoop
 from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS
 
 
@@ -23,6 +26,24 @@ def short_run(seed: int) -> simulator.Report:
 def test_short_run(seed: int) -> None:
     report = short_run(seed)
     assert not report.problem, report.problem + report.detail
+
+
+def test_a_task_group_cancels_its_tasks_in_the_same_order_in_every_run() -> None:
+    async def cancel_many() -> list[asyncio.Task[None]]:
+        ended: list[asyncio.Task[None]] = []
+        with suppress(TimeoutError):
+            async with asyncio.timeout(1), asyncio.TaskGroup() as group:
+                for number in range(50):
+                    task = group.create_task(asyncio.sleep(2), name=str(number))
+                    task.add_done_callback(ended.append)
+        return ended
+
+    def run() -> list[asyncio.Task[None]]:
+        with closing(SimLoop()) as loop:
+            return loop.run_until_complete(cancel_many())
+
+    first, second = run(), run()  # The first run's tasks keep their addresses.
+    assert [task.get_name() for task in first] == [task.get_name() for task in second] != []
 
 
 def test_the_same_seed_gives_the_same_run() -> None:
