@@ -105,6 +105,7 @@ async def test_snapshot_that_cannot_be_opened_is_tried_again(
     await leader.propose(*[b"line %d" % i for i in range(20)])
     leader.checkpoint(leader.machine.index)
     leader.machine.no_snapshot = True
+    await leader.propose(b"after")  # By now, no append with the compacted entries is in flight.
     leader.network.cut.clear()
     await eventually(lambda: "no snapshot for member" in caplog.text)
     leader.machine.no_snapshot = False
