@@ -6,7 +6,7 @@
 
 A member records a recovery when it carries it out, or joins a cluster that has recorded it. That
 makes a request happen once. The files of another cluster are given up only for a cluster that has
-recorded a request, and only while the spec still has that request.
+recorded a request. If they may have writes of their own, the spec must still have that request.
 """
 
 from __future__ import annotations

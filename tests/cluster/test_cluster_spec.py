@@ -75,6 +75,15 @@ class Managed:
         wait_recovered(self.cluster, str(snapshot))
         return snapshot
 
+    def recover_alone(self, survivor: Member) -> None:
+        """Kill the others, which keep their files, and name `survivor`."""
+        for member in self.cluster:
+            if member is not survivor:
+                member.kill()
+        self.specify(survivor=survivor.name)
+        says(survivor, "forced a new one-member cluster")
+        survivor.wait_healthy()
+
     def restart(self) -> None:
         for member in self.cluster:
             member.kill()
@@ -285,11 +294,7 @@ def test_a_survivor_rebuilds_the_cluster_once(manage) -> None:
 def test_lost_members_return_with_their_old_files(manage) -> None:
     managed = manage(3)
     survivor, *lost = cluster = managed.cluster
-    for member in lost:
-        member.kill()
-    managed.specify(survivor=survivor.name)
-    says(survivor, "forced a new one-member cluster")
-    survivor.wait_healthy()
+    managed.recover_alone(survivor)
     survivor.client.put(b"after", b"the recovery")
     for member in lost:
         member.start()
@@ -303,11 +308,7 @@ def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files
 ) -> None:
     managed = manage(3)
     survivor, *lost = cluster = managed.cluster
-    for member in lost:
-        member.kill()
-    managed.specify(survivor=survivor.name)
-    says(survivor, "forced a new one-member cluster")
-    survivor.wait_healthy()
+    managed.recover_alone(survivor)
     survivor.client.put(b"history", b"recovered")
     survivor.stop()
     managed.specify()

@@ -155,6 +155,7 @@ def test_files_from_before_a_recovery_are_never_served(kind: str) -> None:
     seated = replace(running, members=[N1, replace(N2, ID=NEW_ID, name="")])
     reasons = [decide("n2", old, RESTORE, n1=n1).reason for n1 in (starting, running, seated)]
     assert reasons == [Reason.RECOVERED, Reason.NOT_ADDED, Reason.REPLACED]
+    assert decide("n2", old, None, n1=starting).reason is Reason.RECOVERED
 
 
 @pytest.mark.parametrize(
