@@ -182,6 +182,13 @@ _ADVICE = {
         " instead or, if it is gone for good, restart this member. " + _WITHDRAW,
         "another survivor to be named",
     ),
+    Reason.TWO_HISTORIES: Advice(
+        "This member is named as the survivor, but the data of {peer_names} is from another"
+        " history, and may be more recent. Decide which history to keep. Copy the data of the"
+        " members that have the other one, and give them an empty volume. If this member is among"
+        " them, name another survivor. " + _WITHDRAW,
+        "a choice between two histories",
+    ),
     Reason.NO_SURVIVOR: Advice(
         "This member is named as the survivor, but neither it nor any member that responds has"
         " intact data. {check} Otherwise remove that request, and {start_over}",

@@ -73,16 +73,21 @@ def _is_later(one: Description, other: Description, recovery: Recovery | None) -
     """
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
-    return set(one.recoveries) > set(other.recoveries) and not _has_started_over(other, one)
+    has_more = set(one.recoveries) > set(other.recoveries)
+    return _is_successor(one, other) or (has_more and not _has_started_over(other, one))
+
+
+def _is_successor(new: Description, old: Description) -> bool:
+    """Whether the records prove that `new` was recovered from `old`'s cluster."""
+    is_related = bool(old.recoveries) or new.ancestor == old.origin != 0
+    return is_related and set(new.recoveries) > set(old.recoveries)
 
 
 def _has_started_over(new: Description, old: Description) -> bool:
     """Whether `new` has no record because it was founded, or restored by hand, after `old`.
 
-    Origins are clock times, so they count only if nothing else tells.
+    Origins are clock times, so this is a guess. No usable files are given up because of it.
     """
-    if new.recoveries or old.ancestor == new.origin != 0:
-        return False
     is_unused_restore = bool(new.source) and not new.origin
     return is_unused_restore or 0 < old.origin < new.origin
 
@@ -153,20 +158,36 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
         if heard.seconds < LISTEN_SECONDS:  # An unlisted member with the record may make contact.
             return decision(Action.WAIT, Reason.LISTENING)
         return decision(Action.RESTORE, Reason.REQUESTED)
+    rivals = {name: state for name, state in peers.items() if state and _has_data(state)}
     better = {
         name: (len(state.recoveries), state.position.last)
-        for name, state in peers.items()
-        if state and not state.is_damaged and (not has_data or _has_more_recent_data(state, files))
+        for name, state in rivals.items()
+        if not has_data or _has_more_recent_data(state, files)
     }
     if better:
         return decision(Action.WAIT, Reason.WRONG_SURVIVOR, max(better, key=better.__getitem__))
     if not has_data:
         return decision(Action.WAIT, Reason.NO_SURVIVOR)
+    if unrelated := [name for name, state in rivals.items() if not _are_comparable(state, files)]:
+        return decision(Action.WAIT, Reason.TWO_HISTORIES, *unrelated)
     return decision(Action.FORCE, Reason.REQUESTED)
 
 
+def _has_data(state: Description) -> bool:
+    """A member that offers a new ID names the cluster that it wants to join, not its own."""
+    return bool(state.cluster) and not state.is_damaged and not state.new_id
+
+
+def _are_comparable(one: Description, other: Description) -> bool:
+    return _share_a_log(one, other) or _is_successor(one, other) or _is_successor(other, one)
+
+
 def _has_more_recent_data(one: Description, other: Description) -> bool:
-    """Logs are comparable only between two recoveries: a restore starts a new one."""
-    if set(one.recoveries) != set(other.recoveries):
-        return _is_later(one, other, None)
-    return one.cluster == other.cluster and one.position.last > other.position.last
+    if _share_a_log(one, other):
+        return one.position.last > other.position.last
+    return _is_successor(one, other)
+
+
+def _share_a_log(one: Description, other: Description) -> bool:
+    """A recovery starts a new log, possibly before its database has a new origin."""
+    return one.is_same_cluster(other) and set(one.recoveries) == set(other.recoveries)

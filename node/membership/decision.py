@@ -106,6 +106,7 @@ class Reason(Enum):
     SUPERSEDED = "superseded"
     TAKEN = "taken"
     TWIN = "twin"
+    TWO_HISTORIES = "two-histories"
     UNDONE = "undone"
     UNKNOWN_PEER = "unknown-peer"
     UNRECORDED = "unrecorded"

@@ -362,6 +362,32 @@ def test_a_survivor_that_lags_is_not_forced(manage) -> None:
     assert value_of(lagging, b"only") == b"on the others"
 
 
+@pytest.mark.parametrize("kept", ["old", "new"])
+def test_a_survivor_is_not_forced_over_another_history(manage, tmp_path: Path, kept: str) -> None:
+    """The cluster has started over, and then one of its earlier volumes has turned up."""
+    managed = manage(3)
+    new, wiped, old = cluster = managed.cluster
+    old.client.put(b"history", b"old")
+    old.stop()
+    volume = old.data_dir.rename(tmp_path / "volume")
+    managed.lose(*cluster)
+    cluster.wait_healthy()
+    write(new, "")
+    new.client.put(b"history", b"new")
+    for member in (wiped, old):
+        member.kill()
+        member.wipe()
+    volume.rename(old.data_dir)
+    survivor, other = (old, new) if kept == "old" else (new, old)
+    managed.specify(survivor=survivor.name)
+    for member in (wiped, old):
+        member.start()
+    says(survivor, f"the data of {other.name} is from another history")
+    managed.lose(other)
+    wait_recovered(cluster, f"survivor: {survivor.name}")
+    assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
+
+
 # -- restores
 
 

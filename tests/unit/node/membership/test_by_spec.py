@@ -21,6 +21,7 @@ from tests.unit.node.membership.world import directory_of, flags_of, real_state,
 SURVIVOR, RESTORE = Recovery("survivor: n1", "n1"), Recovery("restore: x", "n1", "x")
 N1, N2, N3 = real_state("n1").members
 NEW_ID = 77
+RECOVERED = {"cluster": 5, "origin": 5, "ancestor": real_state("n1").origin, "recoveries": ["r"]}
 
 
 def files(name: str, kind: str = "intact", **changes: Any) -> Directory:
@@ -62,21 +63,41 @@ def alone(**changes: Any) -> Description:
         (files("n1"), files("n2", "empty"), Reason.REQUESTED),
         (files("n1"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1"), files("n2", members=[], position=Position(1, 1, 1)), Reason.REQUESTED),
-        (files("n1"), files("n2", cluster=5, position=Position(1, 1, 1)), Reason.REQUESTED),
         (files("n1", "empty"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1", "damaged"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1", "empty"), files("n2", "empty"), Reason.NO_SURVIVOR),
-        (files("n1"), files("n2", cluster=5, recoveries=["r"]), Reason.WRONG_SURVIVOR),
-        (files("n1", recoveries=["r"]), files("n2", position=Position(1, 1, 1)), Reason.REQUESTED),
+        (files("n1"), files("n2", **RECOVERED), Reason.WRONG_SURVIVOR),
+        (files("n1", **RECOVERED), files("n2", position=Position(1, 1, 1)), Reason.REQUESTED),
         (files("n1", members=[N2, N3]), files("n2", "damaged"), Reason.NO_SURVIVOR),
     ],
     ids=[
-        *("equal", "other empty", "behind", "other has only a floor", "other is foreign"),
+        *("equal", "other empty", "behind", "other has only a floor"),
         *("empty", "damaged", "both empty", "other is restored", "other is older", "removed"),
     ],
 )
 def test_who_may_be_the_survivor(own: Directory, other: Directory, reason: Reason) -> None:
     assert decide("n1", own, SURVIVOR, n2=stopped("n2", other, SURVIVOR)).reason is reason
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        pytest.param({}, {"cluster": 5}, id="another cluster"),
+        pytest.param({}, {"origin": 5, "position": Position(1, 1, 1)}, id="founded anew"),
+        pytest.param({"origin": 9}, RECOVERED, id="started over, or a slow clock"),
+        pytest.param({"origin": 2}, RECOVERED, id="replaced, or a slow clock"),
+        pytest.param({"origin": 9, "recoveries": ["q"]}, RECOVERED, id="separate recoveries"),
+        pytest.param({}, {"recoveries": ["r"]}, id="a lost record"),
+    ],
+)
+def test_no_survivor_is_forced_over_data_that_may_be_more_recent(
+    one: dict[str, Any], other: dict[str, Any]
+) -> None:
+    for own, peer in ((one, other), (other, one)):
+        n2 = stopped("n2", files("n2", **peer), SURVIVOR)
+        decision = decide("n1", files("n1", **own), SURVIVOR, n2=n2)
+        assert (decision.action, list(decision.peers)) == (Action.WAIT, ["n2"])
+        assert decision.reason is Reason.TWO_HISTORIES
 
 
 @pytest.mark.parametrize("recovery", [SURVIVOR, RESTORE])
