@@ -154,7 +154,8 @@ class Builder:
         opened, replica = loaded
         position = (driver or opened.wal_state).position()
         state = description_of(replica, opened.identity, self.process, position)
-        state.recoveries = self.recoveries.done
+        record = self.recoveries.done
+        state.recoveries, state.replaced = list(record.requests), list(record.replaced)
         if self._source and (spec := self._source.current):
             state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
         return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())

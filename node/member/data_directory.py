@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -39,7 +39,7 @@ from esker.node.storage.damage import DamagedFiles, damage_in
 from esker.node.storage.divergence import forget_divergence, read_divergence
 from esker.node.storage.etcd_files.convert import Advance
 from esker.node.storage.etcd_files.directory import EtcdDirectory
-from esker.node.storage.recovery import StagedRestore
+from esker.node.storage.recovery import Record, StagedRestore
 from esker.node.storage.restore import RestoreError
 from esker.raft.core.types import Position
 from esker.raft.wal.disk import DiskLock
@@ -127,7 +127,10 @@ class DataDirectory:
             self._lock = lock_member(self._config, disk)
         self._recoveries.read()
         found = await self._find()
-        state = msgspec.structs.replace(found.state, recoveries=self._recoveries.done)
+        record = self._recoveries.done
+        state = msgspec.structs.replace(
+            found.state, recoveries=list(record.requests), replaced=list(record.replaced)
+        )
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
         self.found = found._replace(state=state, has_lost_record=has_lost_record)
@@ -139,8 +142,11 @@ class DataDirectory:
         config, disk = self._config, self._seams.disk
         if self._adoption.is_needed():
             return await self._read_etcd()
-        if not (config.force_new_cluster or self._is_survivor()):  # The operator wants this data.
-            if finding := read_divergence(disk, config):
+        recovery = self._pending_recovery()
+        is_survivor = recovery and not recovery.snapshot and recovery.by == config.name
+        if not (config.force_new_cluster or is_survivor):  # The operator wants this data.
+            # A pending request keeps it from serving too, and the survivor must hear of its data.
+            if not recovery and (finding := read_divergence(disk, config)):
                 return Directory(Condition.DIVERGED, finding=finding)
             if finding := self._damaged.read_marker():
                 return Directory(Condition.DAMAGED, await self._read_identity(), finding)
@@ -163,11 +169,9 @@ class DataDirectory:
             return found._replace(condition=Condition.RESTORED)
         return found
 
-    def _is_survivor(self) -> bool:
+    def _pending_recovery(self) -> Recovery | None:
         recovery = self._recovery
-        if recovery is None or recovery.snapshot or recovery.request in self._recoveries.done:
-            return False
-        return recovery.by == self._config.name
+        return None if recovery and recovery.request in self._recoveries.done.requests else recovery
 
     async def _read_etcd(self) -> Directory:
         etcd = self._etcd = await asyncio.to_thread(self._adoption.read)
@@ -288,7 +292,7 @@ class DataDirectory:
             await _in_thread(partial(self._adoption.prepare_conversion, self._etcd, term))
         self._prepared = joining, term
 
-    async def restore(self, recovery: Recovery, recoveries: Sequence[str], revision: int) -> None:
+    async def restore(self, recovery: Recovery, record: Record, revision: int) -> None:
         """Prepare a restore or, if that is done, put it in place of the files, as `adopt` does.
 
         `revision` is the highest that the old cluster is known to have had. Raises RestoreError if
@@ -310,18 +314,18 @@ class DataDirectory:
             return
         self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
         self._lock_new()
-        staged.commit(partial(self.record_recovery, recoveries))
+        staged.commit(partial(self.record_recovery, record))
         await self.examine()
 
-    def record(self, recoveries: Sequence[str]) -> None:
+    def record(self, record: Record) -> None:
         """Note which requests of the cluster spec have led to the files that come next."""
         self._lock_new()
-        self._recoveries.write(recoveries)
+        self._recoveries.write(record)
 
-    def record_recovery(self, recoveries: Sequence[str]) -> None:
+    def record_recovery(self, record: Record) -> None:
         """Like `record`, for the member that has just carried one out."""
         self._seams.hit("recovery.before_record")
-        self.record(recoveries)
+        self.record(record)
 
     def end_recovery(self) -> None:
         """Delete what is left of a restore, finished or not, and a record that is damaged."""

@@ -37,6 +37,7 @@ from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.node.storage.damage import damage_in, salvage_advice
 from esker.node.storage.divergence import record_divergence
 from esker.node.storage.file_guard import FilesGone
+from esker.node.storage.recovery import Record
 from esker.node.storage.restore import RestoreError
 from esker.raft.core.errors import EntriesLost
 from esker.raft.net.throttle import ThrottledWarnings
@@ -158,7 +159,7 @@ class _Lifecycle:
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
             loaded = await files.open(force=True)
-            files.record_recovery(_recoveries_after(decision, files.found, heard))
+            files.record_recovery(_record_after(decision, files.found, heard))
         elif decision.action is Action.FOUND:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
@@ -243,9 +244,9 @@ class _Lifecycle:
         assert decision.recovery is not None
         files = self._files
         revision = max([files.found.state.revision, *(r.state.revision for r in heard.reports)])
-        recoveries = _recoveries_after(decision, files.found, heard)
+        record = _record_after(decision, files.found, heard)
         try:
-            await files.restore(decision.recovery, recoveries, revision)
+            await files.restore(decision.recovery, record, revision)
         except RestoreError as error:
             self._warnings.warn(
                 "cannot restore; trying again. No data has changed, and the members wait until the"
@@ -265,7 +266,8 @@ class _Lifecycle:
         files, own = self._files, identity_in(decision)
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
-        files.record(decision.cluster.state.recoveries)
+        state = decision.cluster.state
+        files.record(Record(tuple(state.recoveries), tuple(state.replaced)))
         log.info(
             "joining", extra={"cluster": f"{own.cluster_id:x}", "member": f"{own.member_id:x}"}
         )
@@ -381,8 +383,14 @@ def _denied(config: NodeConfig, error: PermissionError) -> str:
     )
 
 
-def _recoveries_after(decision: Decision, directory: Directory, heard: Heard) -> list[str]:
+def _record_after(decision: Decision, directory: Directory, heard: Heard) -> Record:
     """The earlier requests stay on record, so that rolling the spec back does not repeat them."""
     assert decision.recovery is not None
     states = (directory.state, *(report.state for report in heard.reports))
-    return sorted({decision.recovery.request}.union(*(state.recoveries for state in states)))
+    request = decision.recovery.request
+    requests = {request}.union(*(state.recoveries for state in states))
+    stopped = (state for state in states if state.awaits == request and not state.is_damaged)
+    replaced: set[int] = set()
+    for state in (directory.state, *stopped):
+        replaced |= {state.origin, *state.replaced}
+    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})))

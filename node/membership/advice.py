@@ -183,10 +183,10 @@ _ADVICE = {
         "another survivor to be named",
     ),
     Reason.TWO_HISTORIES: Advice(
-        "This member is named as the survivor, but the data of {peer_names} is from another"
-        " history, and may be more recent. Decide which history to keep. Copy the data of the"
-        " members that have the other one, and give them an empty volume. If this member is among"
-        " them, name another survivor. " + _WITHDRAW,
+        "The cluster spec requests a recovery, but the data of {peer_names} is from another history"
+        " than {data_dir}, and either may be the more recent. Decide which one to keep. Copy the"
+        " data of the members that have the other, and give them an empty volume. If the recovery"
+        " has yet to happen and its survivor is among them, name another one",
         "a choice between two histories",
     ),
     Reason.NO_SURVIVOR: Advice(

@@ -6,7 +6,8 @@
 
 A member records a recovery when it carries it out, or joins a cluster that has recorded it. That
 makes a request happen once. The files of another cluster are given up only for a cluster that has
-recorded a request. If they may have writes of their own, the spec must still have that request.
+recorded a request. If they may have writes of their own, the spec must still have that request, and
+the record must name their origin among those that were replaced.
 """
 
 from __future__ import annotations
@@ -51,9 +52,7 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
         if any(_is_later(state, cluster.state, recovery) for state in (files, *later)):
             continue
         if _is_later(cluster.state, files, recovery) and not directory.is_empty:
-            if _may_have_own_writes(directory, cluster, recovery):
-                return Decision(Action.EXIT, Reason.SUPERSEDED, cluster)
-            return _with_new_id(flags, heard, cluster)
+            return _after_recovery(flags, recovery, directory, heard, cluster)
         if not is_superseded and _is_outside(flags, directory, cluster):
             return _with_new_id(flags, heard, cluster)
     if is_superseded:
@@ -73,37 +72,32 @@ def _is_later(one: Description, other: Description, recovery: Recovery | None) -
     """
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
-    has_more = set(one.recoveries) > set(other.recoveries)
-    return _is_successor(one, other) or (has_more and not _has_started_over(other, one))
+    if other.origin:
+        is_descendant = other.origin in (one.origin, *one.replaced)
+    else:  # It has no files, unreadable ones, or has not started yet.
+        is_descendant = bool(other.recoveries) or not other.source
+    return is_descendant and set(one.recoveries) > set(other.recoveries)
 
 
-def _is_successor(new: Description, old: Description) -> bool:
-    """Whether the records prove that `new` was recovered from `old`'s cluster."""
-    is_related = bool(old.recoveries) or new.ancestor == old.origin != 0
-    return is_related and set(new.recoveries) > set(old.recoveries)
-
-
-def _has_started_over(new: Description, old: Description) -> bool:
-    """Whether `new` has no record because it was founded, or restored by hand, after `old`.
-
-    Origins are clock times, so this is a guess. No usable files are given up because of it.
-    """
-    is_unused_restore = bool(new.source) and not new.origin
-    return is_unused_restore or 0 < old.origin < new.origin
-
-
-def _may_have_own_writes(directory: Directory, later: Cluster, recovery: Recovery | None) -> bool:
-    """Whether files from before a recovery may have writes that nobody has asked to discard.
+def _after_recovery(
+    flags: Flags, recovery: Recovery | None, directory: Directory, heard: Heard, later: Cluster
+) -> Decision:
+    """Give up files for a `later` cluster, unless they may have writes that nobody has asked to
+    discard.
 
     Only the request keeps the old members from serving. A removed member has taken no writes, and
     if damaged files have any, then so do those of another member.
     """
     files = directory.state
-    if recovery and recovery.request not in files.recoveries:
-        return False
-    if files.origin == later.state.origin != 0:
-        return False  # Only their record is lost.
-    return directory.can_be_forced or directory.condition is Condition.DIVERGED
+    is_usable = directory.can_be_forced or directory.condition is Condition.DIVERGED
+    has_lost_only_record = files.origin == later.state.origin != 0
+    if is_usable and not has_lost_only_record:
+        if recovery is None or recovery.request in files.recoveries:
+            return Decision(Action.EXIT, Reason.SUPERSEDED, later)
+        if files.origin not in (0, *later.state.replaced):
+            peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
+            return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
+    return _with_new_id(flags, heard, later)
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:
@@ -186,6 +180,10 @@ def _has_more_recent_data(one: Description, other: Description) -> bool:
     if _share_a_log(one, other):
         return one.position.last > other.position.last
     return _is_successor(one, other)
+
+
+def _is_successor(new: Description, old: Description) -> bool:
+    return old.origin in new.replaced and set(new.recoveries) > set(old.recoveries)
 
 
 def _share_a_log(one: Description, other: Description) -> bool:

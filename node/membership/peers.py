@@ -50,6 +50,7 @@ class Description(msgspec.Struct):
     - `to`: in a probe, the member whose peer URL the sender has dialed.
     - `etcd`: its directory still has etcd's files, which have come this far.
     - `recoveries`: the requests of the cluster spec that its cluster has carried out.
+    - `replaced`: the origins of the clusters that those recoveries have replaced.
     - `awaits`: the request for which it has stopped.
     - `unlisted`: the IDs of the members that its cluster spec does not list.
     - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
@@ -85,6 +86,7 @@ class Description(msgspec.Struct):
     restored_at: dict[str, int] = {}
     started_at: dict[str, int] = {}
     adopted: tuple[int, int] | None = None
+    replaced: list[int] = []
 
     @property
     def urls(self) -> frozenset[str]:

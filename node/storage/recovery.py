@@ -1,7 +1,7 @@
 """The files of a recovery that the cluster spec requests (`node.membership.by_spec`).
 
-    member/RECOVERIES    the requests that this member's cluster has carried out, one per line,
-                         and a checksum
+    member/RECOVERIES    the requests that this member's cluster has carried out, and the origins
+                         that those have replaced, one per line, and a checksum
     recovering/          a restore, until it is complete and takes the place of the member's files
 
 A request is recorded once its result is built, so an earlier crash repeats the recovery. A crash
@@ -16,6 +16,7 @@ import shutil
 import zlib
 from collections.abc import Callable, Sequence
 from importlib import import_module
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from esker.mvcc.lmdb.generations import sync_path
@@ -30,6 +31,14 @@ from esker.raft.wal.disk import Disk
 
 STAGING = "recovering"
 CONNECT_SECONDS = 5.0
+_REPLACED = "replaced "
+
+
+class Record(NamedTuple):
+    """The same request can be made in unrelated clusters. Only `replaced` shows descent."""
+
+    requests: tuple[str, ...] = ()
+    replaced: tuple[int, ...] = ()
 
 
 class Recoveries:
@@ -39,32 +48,40 @@ class Recoveries:
     """
 
     def __init__(self, disk: Disk, directories: Directories) -> None:
-        self.done: list[str] = []
+        self.done = Record()
         self.is_damaged = False
         self._disk = disk
         self._path = os.path.join(directories.member, "RECOVERIES")
 
     def read(self) -> None:
-        self.done, self.is_damaged = [], False
+        self.done, self.is_damaged = Record(), False
         if self._disk.exists(self._path):
             lines = self._disk.read(self._path).decode(errors="replace").splitlines()
             self.is_damaged = lines[-1:] != [_checksum(lines[:-1])]
-            self.done = [] if self.is_damaged else lines[:-1]
+            self.done = Record() if self.is_damaged else _parse(lines[:-1])
 
-    def write(self, requests: Sequence[str]) -> None:
+    def write(self, record: Record) -> None:
         """Replace the record, atomically and durably. The folder `member` must exist."""
-        if list(requests) == self.done and not self.is_damaged:
+        if record == self.done and not self.is_damaged:
             return
+        lines = [*record.requests, *(f"{_REPLACED}{origin:x}" for origin in record.replaced)]
         temporary = f"{self._path}.new"
         remove_note(self._disk, temporary)
-        write_note(self._disk, temporary, "\n".join([*requests, _checksum(requests)]))
+        write_note(self._disk, temporary, "\n".join([*lines, _checksum(lines)]))
         self._disk.rename(temporary, self._path)
         self._disk.sync_dir(os.path.dirname(self._path))
-        self.done, self.is_damaged = list(requests), False
+        self.done, self.is_damaged = record, False
 
 
-def _checksum(requests: Sequence[str]) -> str:
-    data = "\n".join(requests).encode()
+def _parse(lines: Sequence[str]) -> Record:
+    return Record(
+        tuple(line for line in lines if not line.startswith(_REPLACED)),
+        tuple(int(line.split()[1], 16) for line in lines if line.startswith(_REPLACED)),
+    )
+
+
+def _checksum(lines: Sequence[str]) -> str:
+    data = "\n".join(lines).encode()
     return f"crc32 {zlib.crc32(data):08x}"
 
 

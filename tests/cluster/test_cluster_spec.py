@@ -84,6 +84,28 @@ class Managed:
         says(survivor, "forced a new one-member cluster")
         survivor.wait_healthy()
 
+    def start_over(self, *kept: Member) -> None:
+        """Found the cluster anew. Then stop all but the first member, and give those in `kept`
+        their earlier files, and the others none. The key `history` is `old` or `new`.
+        """
+        first, *others = self.cluster
+        first.client.put(b"history", b"old")
+        self.cluster.wait_same_history()
+        for member in self.cluster:
+            member.kill()
+        volumes = [member.data_dir.rename(member.directory / "volume") for member in kept]
+        self.specify()
+        self.lose(*self.cluster)
+        self.cluster.wait_healthy()
+        write(first, "")
+        first.client.put(b"history", b"new")
+        self.cluster.wait_same_history()
+        for member in others:
+            member.kill()
+            member.wipe()
+        for member, volume in zip(kept, volumes, strict=True):
+            volume.rename(member.data_dir)
+
     def restart(self) -> None:
         for member in self.cluster:
             member.kill()
@@ -363,21 +385,10 @@ def test_a_survivor_that_lags_is_not_forced(manage) -> None:
 
 
 @pytest.mark.parametrize("kept", ["old", "new"])
-def test_a_survivor_is_not_forced_over_another_history(manage, tmp_path: Path, kept: str) -> None:
-    """The cluster has started over, and then one of its earlier volumes has turned up."""
+def test_a_survivor_is_not_forced_over_another_history(manage, kept: str) -> None:
     managed = manage(3)
     new, wiped, old = cluster = managed.cluster
-    old.client.put(b"history", b"old")
-    old.stop()
-    volume = old.data_dir.rename(tmp_path / "volume")
-    managed.lose(*cluster)
-    cluster.wait_healthy()
-    write(new, "")
-    new.client.put(b"history", b"new")
-    for member in (wiped, old):
-        member.kill()
-        member.wipe()
-    volume.rename(old.data_dir)
+    managed.start_over(old)
     survivor, other = (old, new) if kept == "old" else (new, old)
     managed.specify(survivor=survivor.name)
     for member in (wiped, old):
@@ -386,6 +397,46 @@ def test_a_survivor_is_not_forced_over_another_history(manage, tmp_path: Path, k
     managed.lose(other)
     wait_recovered(cluster, f"survivor: {survivor.name}")
     assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
+
+
+@pytest.mark.parametrize("volumes", [1, 2])
+def test_the_same_request_in_another_history_replaces_no_files(manage, volumes: int) -> None:
+    managed = manage(3)
+    survivor, *others = cluster = managed.cluster
+    managed.lose(*others)
+    managed.specify(survivor=survivor.name)
+    wait_recovered(cluster, "survivor: n1")
+    managed.start_over(*others[:volumes])
+    managed.specify(survivor=survivor.name)
+    for member in others:
+        member.start()
+    says(survivor, "is from another history")
+    managed.lose(*others)
+    wait_recovered(cluster, "survivor: n1")
+    assert [value_of(member, b"history") for member in cluster] == [b"new"] * 3
+
+
+def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage) -> None:
+    managed = manage(3)
+    first, lagging, complete = cluster = managed.cluster
+    lagging.stop()
+    first.wait_healthy()
+    complete.client.put(b"only", b"on two members")
+    managed.recover_alone(first)
+    managed.specify()
+    for member in (lagging, complete):
+        member.allowed_exits.add(1)
+        member.start()
+        assert member.wait_exit() == 1
+    first.kill()
+    first.wipe()
+    managed.specify(survivor=lagging.name)
+    for member in cluster:
+        member.start()
+    says(lagging, f"but {complete.name} has more recent data")
+    managed.specify(survivor=complete.name)
+    wait_recovered(cluster, "survivor: n3")
+    assert value_of(lagging, b"only") == b"on two members"
 
 
 # -- restores

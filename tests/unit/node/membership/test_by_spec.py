@@ -21,7 +21,8 @@ from tests.unit.node.membership.world import directory_of, flags_of, real_state,
 SURVIVOR, RESTORE = Recovery("survivor: n1", "n1"), Recovery("restore: x", "n1", "x")
 N1, N2, N3 = real_state("n1").members
 NEW_ID = 77
-RECOVERED = {"cluster": 5, "origin": 5, "ancestor": real_state("n1").origin, "recoveries": ["r"]}
+ORIGIN = real_state("n1").origin
+RECOVERED = {"cluster": 5, "origin": 5, "recoveries": ["r"], "replaced": [ORIGIN]}
 
 
 def files(name: str, kind: str = "intact", **changes: Any) -> Directory:
@@ -84,10 +85,13 @@ def test_who_may_be_the_survivor(own: Directory, other: Directory, reason: Reaso
     [
         pytest.param({}, {"cluster": 5}, id="another cluster"),
         pytest.param({}, {"origin": 5, "position": Position(1, 1, 1)}, id="founded anew"),
-        pytest.param({"origin": 9}, RECOVERED, id="started over, or a slow clock"),
-        pytest.param({"origin": 2}, RECOVERED, id="replaced, or a slow clock"),
+        pytest.param({"origin": 9}, RECOVERED, id="started over"),
+        pytest.param({"origin": 2}, RECOVERED, id="started over with a slow clock"),
+        pytest.param(
+            {"origin": 9, "recoveries": ["q", "r"]}, RECOVERED, id="the same request in both"
+        ),
         pytest.param({"origin": 9, "recoveries": ["q"]}, RECOVERED, id="separate recoveries"),
-        pytest.param({}, {"recoveries": ["r"]}, id="a lost record"),
+        pytest.param({"cluster": 5, "origin": 5}, RECOVERED, id="a lost record"),
     ],
 )
 def test_no_survivor_is_forced_over_data_that_may_be_more_recent(
@@ -142,17 +146,17 @@ def test_a_member_that_falls_silent(position: Position, silence: int, reason: Re
 def test_a_cluster_that_has_started_over_ignores_the_record_on_an_old_volume(
     own: Directory,
 ) -> None:
-    old = replace(real_state("n2"), origin=2, ancestor=1, recoveries=["r"])
+    old = replace(real_state("n2"), origin=6, ancestor=1, recoveries=["r"], replaced=[1])
     assert decide("n1", own, n2=old).action is Action.OPEN
 
 
 @pytest.mark.parametrize(
     "own",
-    [files("n1", origin=9), files("n1", origin=10, ancestor=9, recoveries=["q"])],
+    [files("n1", origin=9), files("n1", origin=10, recoveries=["q"], replaced=[9])],
     ids=["the first", "the second"],
 )
 def test_a_recovery_counts_although_its_clock_was_behind(own: Directory) -> None:
-    recovered = files("n2", origin=5, ancestor=9, recoveries=["q", "r"])
+    recovered = files("n2", origin=5, recoveries=["q", "r"], replaced=[9, 10])
     n2 = stopped("n2", recovered, SURVIVOR)
     assert decide("n1", own, n2=n2).reason is Reason.RECOVERED
     assert decide("n1", own, SURVIVOR, n2=n2).reason is Reason.WRONG_SURVIVOR
@@ -171,8 +175,8 @@ def test_a_member_that_waits_for_a_recovery_helps_nobody_to_found_a_cluster() ->
 @pytest.mark.parametrize("kind", ["intact", "damaged", "diverged"])
 def test_files_from_before_a_recovery_are_never_served(kind: str) -> None:
     old, record = files("n2", kind), [RESTORE.request]
-    starting = Description(0, [], recoveries=record)
-    running = alone(cluster=5, origin=5, recoveries=record)
+    starting = Description(0, [], recoveries=record, replaced=[ORIGIN])
+    running = alone(**RECOVERED | {"recoveries": record})
     seated = replace(running, members=[N1, replace(N2, ID=NEW_ID, name="")])
     reasons = [decide("n2", old, RESTORE, n1=n1).reason for n1 in (starting, running, seated)]
     assert reasons == [Reason.RECOVERED, Reason.NOT_ADDED, Reason.REPLACED]
@@ -198,8 +202,14 @@ def test_files_from_before_a_recovery_are_never_served(kind: str) -> None:
 def test_once_the_request_is_cleared_usable_files_are_kept(
     own: Directory, recovery: Recovery | None, reason: Reason
 ) -> None:
-    running = alone(cluster=5, origin=5, recoveries=[RESTORE.request, SURVIVOR.request])
+    running = alone(**RECOVERED | {"recoveries": [RESTORE.request, SURVIVOR.request]})
     assert decide("n2", own, recovery, n1=running).reason is reason
+
+
+def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
+    running = alone(**RECOVERED | {"recoveries": [SURVIVOR.request]})
+    decision = decide("n2", files("n2", origin=9), SURVIVOR, n1=running)
+    assert (decision.reason, list(decision.peers)) == (Reason.TWO_HISTORIES, ["n1"])
 
 
 def test_old_files_are_not_served_if_the_recovered_member_can_only_dial_out() -> None:
@@ -213,13 +223,13 @@ def test_of_two_separate_recoveries_only_the_spec_picks_one(
     requested: str, is_offered: bool
 ) -> None:
     recovery = Recovery(requested, "n1") if requested else None
-    own, other = files("n2", recoveries=["b"]), alone(origin=5, recoveries=["a"])
+    own, other = files("n2", recoveries=["b"]), alone(origin=5, recoveries=["a"], replaced=[ORIGIN])
     assert (decide("n2", own, recovery, n1=other).action is Action.REPLACE) == is_offered
 
 
 def test_a_survivor_keeps_its_files_if_the_old_majority_returns() -> None:
     """It was killed so soon that its database has no new origin yet."""
-    own = files("n1", members=[N1], origin=0, recoveries=[SURVIVOR.request])
+    own = files("n1", members=[N1], origin=0, recoveries=[SURVIVOR.request], replaced=[ORIGIN])
     old = replace(real_state("n2"), index=200, has_leader=True)
     assert decide("n1", own, n2=old).reason is Reason.UNDONE
 
