@@ -131,6 +131,7 @@ class DataDirectory:
         state = msgspec.structs.replace(
             found.state, recoveries=list(record.requests), replaced=list(record.replaced)
         )
+        state.has_diverged = bool(read_divergence(disk, self._config))
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
         self.found = found._replace(state=state, has_lost_record=has_lost_record)

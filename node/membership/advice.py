@@ -184,9 +184,10 @@ _ADVICE = {
     ),
     Reason.TWO_HISTORIES: Advice(
         "The cluster spec requests a recovery, but the data of {peer_names} is from another history"
-        " than {data_dir}, and either may be the more recent. Decide which one to keep. Copy the"
-        " data of the members that have the other, and give them an empty volume. If the recovery"
-        " has yet to happen and its survivor is among them, name another one",
+        " than {data_dir}, and either may be the more recent. To keep that one, give this member"
+        " an empty volume. To keep this one, first see to it that the spec names {name} as the"
+        " survivor, in place of any other request, and then give {peer_names} an empty volume."
+        " Copy the data before you empty a volume",
         "a choice between two histories",
     ),
     Reason.NO_SURVIVOR: Advice(

@@ -7,7 +7,7 @@
 A member records a recovery when it carries it out, or joins a cluster that has recorded it. That
 makes a request happen once. The files of another cluster are given up only for a cluster that has
 recorded a request. If they may have writes of their own, the spec must still have that request, and
-the record must name their origin among those that were replaced.
+that cluster must have replaced theirs.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def _is_later(one: Description, other: Description, recovery: Recovery | None) -
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
     if other.origin:
-        is_descendant = other.origin in (one.origin, *one.replaced)
+        is_descendant = other.origin == one.origin or one.has_replaced(other)
     else:  # It has no files, unreadable ones, or has not started yet.
         is_descendant = bool(other.recoveries) or not other.source
     return is_descendant and set(one.recoveries) > set(other.recoveries)
@@ -94,7 +94,7 @@ def _after_recovery(
     if is_usable and not has_lost_only_record:
         if recovery is None or recovery.request in files.recoveries:
             return Decision(Action.EXIT, Reason.SUPERSEDED, later)
-        if files.origin not in (0, *later.state.replaced):
+        if files.origin and not later.state.has_replaced(files):
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
     return _with_new_id(flags, heard, later)
@@ -183,9 +183,10 @@ def _has_more_recent_data(one: Description, other: Description) -> bool:
 
 
 def _is_successor(new: Description, old: Description) -> bool:
-    return old.origin in new.replaced and set(new.recoveries) > set(old.recoveries)
+    return new.has_replaced(old) and set(new.recoveries) > set(old.recoveries)
 
 
 def _share_a_log(one: Description, other: Description) -> bool:
     """A recovery starts a new log, possibly before its database has a new origin."""
-    return one.is_same_cluster(other) and set(one.recoveries) == set(other.recoveries)
+    has_same_record = set(one.recoveries) == set(other.recoveries)
+    return one.is_same_cluster(other) and has_same_record and one.has_diverged == other.has_diverged

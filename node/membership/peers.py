@@ -51,6 +51,7 @@ class Description(msgspec.Struct):
     - `etcd`: its directory still has etcd's files, which have come this far.
     - `recoveries`: the requests of the cluster spec that its cluster has carried out.
     - `replaced`: the origins of the clusters that those recoveries have replaced.
+    - `has_diverged`: it has given way to another history, and would stay down but for a request.
     - `awaits`: the request for which it has stopped.
     - `unlisted`: the IDs of the members that its cluster spec does not list.
     - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
@@ -87,6 +88,7 @@ class Description(msgspec.Struct):
     started_at: dict[str, int] = {}
     adopted: tuple[int, int] | None = None
     replaced: list[int] = []
+    has_diverged: bool = False
 
     @property
     def urls(self) -> frozenset[str]:
@@ -101,6 +103,10 @@ class Description(msgspec.Struct):
         """A cluster has no origin until its first member has published its name."""
         has_origins = self.origin and other.origin
         return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
+
+    def has_replaced(self, other: Description) -> bool:
+        """A restore onto empty directories knows its original only from the snapshot."""
+        return other.origin != 0 and other.origin in (self.ancestor, *self.replaced)
 
     def is_offer_to(self, other: Description) -> bool:
         """Whether this process offers a new ID to `other`'s cluster. One that has no origin yet

@@ -48,7 +48,8 @@ def announcement(
     answer = Description(0, [], files.origin, files.cluster, member=files.member)
     answer.process, answer.position, answer.etcd = heard.process, files.position, files.etcd
     answer.recoveries, answer.revision = files.recoveries, files.revision
-    answer.replaced = files.replaced
+    answer.ancestor, answer.replaced = files.ancestor, files.replaced
+    answer.has_diverged = files.has_diverged
     is_intact = directory.condition in (Condition.INTACT, Condition.RESTORED)
     answer.is_damaged = not directory.is_empty and (
         not is_intact or decision.action is Action.REPLACE

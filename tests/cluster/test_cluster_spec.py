@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import ssl
 import time
@@ -414,6 +415,56 @@ def test_the_same_request_in_another_history_replaces_no_files(manage, volumes: 
     managed.lose(*others)
     wait_recovered(cluster, "survivor: n1")
     assert [value_of(member, b"history") for member in cluster] == [b"new"] * 3
+
+
+def test_an_unrelated_history_can_be_kept_after_a_restore(manage) -> None:
+    managed = manage(3)
+    first, second, old = cluster = managed.cluster
+    managed.start_over(old)
+    volume = old.data_dir.rename(old.directory / "volume")
+    second.start()
+    old.start()
+    managed.restore()
+    old.kill()
+    old.wipe()
+    volume.rename(old.data_dir)
+    old.start()
+    says(old, f"the spec names {old.name} as the survivor")
+    managed.specify(survivor=old.name)
+    says(first, "waiting for a recovery")
+    managed.lose(first, second)
+    wait_recovered(cluster, "survivor: n3")
+    assert [value_of(member, b"history") for member in cluster] == [b"old"] * 3
+
+
+def test_the_log_of_a_diverged_member_is_not_compared_with_the_survivor_s(manage) -> None:
+    managed = manage(3)
+    survivor, lost, diverged = cluster = managed.cluster
+    for member in (survivor, lost):
+        member.stop()
+        shutil.copytree(member.data_dir, member.directory / "copy")
+    cluster.start()
+    survivor.client.put(b"history", b"abandoned")
+    cluster.wait_same_history()
+    for member in cluster:
+        member.stop()
+    for member in (survivor, lost):
+        member.wipe()
+        (member.directory / "copy").rename(member.data_dir)
+        member.start()
+    survivor.wait_healthy()
+    survivor.client.put(b"history", b"live")
+    diverged.allowed_exits.add(1)
+    diverged.start()
+    assert diverged.wait_exit() == 1
+
+    managed.lose(lost)
+    managed.specify(survivor=survivor.name)
+    diverged.start()
+    says(survivor, f"the data of {diverged.name} is from another history")
+    managed.lose(diverged)
+    wait_recovered(cluster, "survivor: n1")
+    assert [value_of(member, b"history") for member in cluster] == [b"live"] * 3
 
 
 def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage) -> None:

@@ -92,6 +92,7 @@ def test_who_may_be_the_survivor(own: Directory, other: Directory, reason: Reaso
         ),
         pytest.param({"origin": 9, "recoveries": ["q"]}, RECOVERED, id="separate recoveries"),
         pytest.param({"cluster": 5, "origin": 5}, RECOVERED, id="a lost record"),
+        pytest.param({}, {"has_diverged": True, "position": Position(1, 1, 1)}, id="a fork"),
     ],
 )
 def test_no_survivor_is_forced_over_data_that_may_be_more_recent(
@@ -204,6 +205,16 @@ def test_once_the_request_is_cleared_usable_files_are_kept(
 ) -> None:
     running = alone(**RECOVERED | {"recoveries": [RESTORE.request, SURVIVOR.request]})
     assert decide("n2", own, recovery, n1=running).reason is reason
+
+
+@pytest.mark.parametrize(
+    ("recovery", "reason"), [(RESTORE, Reason.NOT_ADDED), (None, Reason.SUPERSEDED)]
+)
+def test_a_restore_onto_empty_volumes_replaces_its_original(
+    recovery: Recovery | None, reason: Reason
+) -> None:
+    running = alone(cluster=5, origin=5, ancestor=ORIGIN, recoveries=[RESTORE.request])
+    assert decide("n2", files("n2"), recovery, n1=running).reason is reason
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
