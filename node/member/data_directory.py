@@ -36,7 +36,7 @@ from esker.node.storage.bootstrap import (
     make_directory,
 )
 from esker.node.storage.damage import DamagedFiles, damage_in
-from esker.node.storage.divergence import forget_divergence, read_divergence
+from esker.node.storage.divergence import forget_divergence, has_conflicting_log, read_divergence
 from esker.node.storage.etcd_files.convert import Advance
 from esker.node.storage.etcd_files.directory import EtcdDirectory
 from esker.node.storage.recovery import Record, StagedRestore
@@ -131,7 +131,7 @@ class DataDirectory:
         state = msgspec.structs.replace(
             found.state, recoveries=list(record.requests), replaced=list(record.replaced)
         )
-        state.has_diverged = bool(read_divergence(disk, self._config))
+        state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
         self.found = found._replace(state=state, has_lost_record=has_lost_record)

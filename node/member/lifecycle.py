@@ -35,7 +35,7 @@ from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.node.storage.damage import damage_in, salvage_advice
-from esker.node.storage.divergence import record_divergence
+from esker.node.storage.divergence import GAVE_WAY, record_divergence
 from esker.node.storage.file_guard import FilesGone
 from esker.node.storage.recovery import Record
 from esker.node.storage.restore import RestoreError
@@ -304,7 +304,7 @@ class _Lifecycle:
     def _keep_down(self, decision: Decision, text: str) -> None:
         """A cluster that has given way must not return when the other one is silent for a while."""
         if decision.gives_way:
-            record_divergence(self._seams.disk, self._config, text)
+            record_divergence(self._seams.disk, self._config, f"{GAVE_WAY} {text}")
 
     async def after_error(self, member: RunningMember, error: Exception) -> None:
         """Raise Restart if that can repair what has stopped the member, or advice if it cannot."""

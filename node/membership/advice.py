@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from esker.node.api.messages import Member
 from esker.node.config.settings import NodeConfig
+from esker.node.membership.by_spec import SILENCE_SECONDS
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard
 from esker.node.storage.bootstrap import BUILDING, CHECK_VOLUMES, Directories
@@ -43,9 +44,10 @@ _FORCE_BY_SPEC = (
 _START_OVER_BY_SPEC = "request a restore there (with Helm: --set restore.to=latest)"
 _WITHDRAW = "Nothing has changed yet, and the members continue if you remove the request"
 _KEEP = (
-    " To keep this directory instead, and give up the writes that only that cluster has, stop it"
-    " and move its data directories away, so that it cannot come back. Then run `{forget}`, and"
-    " start this member and its peers"
+    " To keep this directory instead, and give up the writes that only that cluster has, stop"
+    " that cluster's members and move their data directories away, so that it cannot come back."
+    " Then run `{forget}`, do the same on each peer that has exited with this message, and start"
+    " this member and its peers"
 )
 _RUNS_ETCD = "another member still runs etcd"
 _PRINTED = "the printed settings in place of its --initial-cluster flags"
@@ -153,10 +155,10 @@ _ADVICE = {
         "a recovery",
     ),
     Reason.SUPERSEDED: Advice(
-        "{data_dir} is from before {cluster} was recovered. The cluster spec no longer has that"
-        " request, so the old members may have taken writes since. This member stays down. To join"
-        " that cluster, and give up any such writes, run {move} or use an empty volume, and start"
-        " it again." + _KEEP
+        "The {cluster} was recovered without {data_dir}, which may have writes of its own, even"
+        " more recent ones. No request in the cluster spec discards them, so this member stays"
+        " down. To join that cluster, and give up any such writes, run {move} or use an empty"
+        " volume, and start it again." + _KEEP
     ),
     Reason.UNDONE: Advice(
         "{data_dir} was recovered, but {cluster} is from before that, and is running again. To"
@@ -173,8 +175,9 @@ _ADVICE = {
     ),
     Reason.NOT_STOPPED: Advice(
         "The cluster spec requests a recovery ({request}), but {missing}. Start the members that"
-        " are down, with an empty volume if need be, and check that all can read the spec. "
-        + _WITHDRAW,
+        " are down, with an empty volume if need be, and check that all can read the spec. A"
+        " survivor, unlike a restore, goes ahead without those that are down for"
+        f" {SILENCE_SECONDS:g} s. " + _WITHDRAW,
         "the other members to stop",
     ),
     Reason.WRONG_SURVIVOR: Advice(

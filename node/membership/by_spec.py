@@ -22,6 +22,7 @@ from esker.node.membership.facts import (
     are_different_tokens,
     clusters_in,
 )
+from esker.node.membership.kinship import share_an_ancestor
 from esker.node.membership.peers import Description
 from esker.node.membership.spec import Recovery, Spec
 
@@ -48,9 +49,12 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     listed = [state for state in map(heard.at, flags.peers.values()) if state in related]
     later = [state for state in related if _is_later(state, files, recovery)]
     is_superseded = bool(later) and not directory.is_empty
-    for cluster in clusters_in(report for report in heard.reports if report.state in listed):
-        if any(_is_later(state, cluster.state, recovery) for state in (files, *later)):
-            continue
+    current = [
+        cluster
+        for cluster in clusters_in(report for report in heard.reports if report.state in listed)
+        if not any(_is_later(state, cluster.state, recovery) for state in (files, *later))
+    ]
+    for cluster in current:
         if _is_later(cluster.state, files, recovery) and not directory.is_empty:
             return _after_recovery(flags, recovery, directory, heard, cluster)
         if not is_superseded and _is_outside(flags, directory, cluster):
@@ -63,7 +67,24 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     successor = decision.cluster if decision.action is Action.REPLACE else None
     if successor and directory.can_be_forced and _is_later(files, successor.state, recovery):
         return Decision(Action.WAIT, Reason.UNDONE, successor)
+    for cluster in current:
+        if decision.action is Action.OPEN and _would_compete(flags, directory, heard, cluster):
+            return Decision(Action.EXIT, Reason.SUPERSEDED, cluster)
     return decision
+
+
+def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:
+    """Whether opening these files could revive an unrelated history beside a recovered `cluster`.
+
+    A recovery cannot record a history whose members were all down. A majority of them would elect a
+    leader, and then stop the recovered cluster for being the smaller one.
+    """
+    files = directory.state
+    if share_an_ancestor(files, cluster.state):
+        return False  # These files may be the later recovery, and `kinship` ranks the two.
+    has_run_here = directory.condition is not Condition.RESTORED and bool(flags.urls & files.urls)
+    is_recovered = cluster.has_leader and bool(cluster.state.recoveries)
+    return is_recovered and has_run_here and not heard.has_leader(files)
 
 
 def _is_later(one: Description, other: Description, recovery: Recovery | None) -> bool:

@@ -524,7 +524,7 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     for sibling in _siblings(directory, heard):
         theirs = sibling.state
         if (is_alone or has_recovered(files, theirs)) and takes_precedence(theirs, files):
-            if not (is_alone or _has_leader(files, heard)) and sibling.seat_of(flags):
+            if not (is_alone or heard.has_leader(files)) and sibling.seat_of(flags):
                 return Decision(Action.WAIT, Reason.RIVAL, sibling)  # As in a rolling restore.
             return Decision(Action.EXIT, Reason.SIBLING, sibling)
     is_new_here = (files.source and not own.name) or _is_stranger(flags, files, own)
@@ -536,12 +536,6 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
             is_final = other.state.revision > 1 and _has_taken_over(other, files)
             return Decision(Action.WAIT if is_final else Action.OPEN, Reason.RIVAL, other)
     return _OPEN
-
-
-def _has_leader(files: Description, heard: Heard) -> bool:
-    """Whether this member's cluster has a leader, with or without this member."""
-    states = (files, *(report.state for report in heard.reports))
-    return any(state.has_leader and files.is_same_cluster(state) for state in states)
 
 
 def _has_taken_over(other: Cluster, files: Description) -> bool:

@@ -219,6 +219,11 @@ class Heard(NamedTuple):
         state, at = max(found, key=lambda each: each[1], default=(None, 0.0))
         return state, self.seconds - at
 
+    def has_leader(self, files: Description) -> bool:
+        """Whether the cluster of these files has a leader, with or without their member."""
+        states = (files, *(report.state for report in self.reports))
+        return any(state.has_leader and files.is_same_cluster(state) for state in states)
+
     def logs_in(self, cluster: Cluster) -> dict[int, Description]:
         """By ID, the latest word of each member of `cluster` that responds and has its log."""
         states = sorted((report.state for report in self.reports), key=lambda each: each.position)

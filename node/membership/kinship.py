@@ -38,8 +38,13 @@ def has_recovered(one: Description, other: Description) -> bool:
     return bool(one.dropped_urls or other.dropped_urls or _share_a_past(one, other))
 
 
+def share_an_ancestor(one: Description, other: Description) -> bool:
+    """A cluster that was never recovered is its own ancestor."""
+    return (one.ancestor or one.origin) == (other.ancestor or other.origin) != 0
+
+
 def _share_a_past(one: Description, other: Description) -> bool:
-    if (one.ancestor or one.origin) == (other.ancestor or other.origin) != 0:
+    if share_an_ancestor(one, other):
         return True
     return any(
         _was_restored_over(first, second) or _has_left(first, second)

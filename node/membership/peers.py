@@ -51,7 +51,7 @@ class Description(msgspec.Struct):
     - `etcd`: its directory still has etcd's files, which have come this far.
     - `recoveries`: the requests of the cluster spec that its cluster has carried out.
     - `replaced`: the origins of the clusters that those recoveries have replaced.
-    - `has_diverged`: it has given way to another history, and would stay down but for a request.
+    - `has_diverged`: its log conflicts with its cluster's, so it would stay down but for a request.
     - `awaits`: the request for which it has stopped.
     - `unlisted`: the IDs of the members that its cluster spec does not list.
     - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has

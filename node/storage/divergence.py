@@ -17,6 +17,9 @@ from esker.raft.wal.disk import Disk
 
 log = logging.getLogger("esker.bootstrap")
 
+GAVE_WAY = "This member has given way to another cluster."
+"""Begins the message of a member whose log does not conflict with those of its own peers."""
+
 
 def record_divergence(disk: Disk, config: NodeConfig, message: str) -> None:
     """Durably record the message with which every later start fails."""
@@ -30,6 +33,12 @@ def record_divergence(disk: Disk, config: NodeConfig, message: str) -> None:
 def read_divergence(disk: Disk, config: NodeConfig) -> str:
     """Return the recorded message, or "" if there is none."""
     return read_note(disk, Directories.of(config).divergence_marker)
+
+
+def has_conflicting_log(disk: Disk, config: NodeConfig) -> bool:
+    """A message that was lost in a crash counts as a conflict."""
+    message = read_divergence(disk, config)
+    return bool(message) and not message.startswith(GAVE_WAY)
 
 
 def forget_divergence(disk: Disk, config: NodeConfig) -> None:

@@ -325,9 +325,10 @@ def test_lost_members_return_with_their_old_files(manage) -> None:
     assert [value_of(member, b"after") for member in lost] == [b"the recovery"] * 2
 
 
-@pytest.mark.parametrize("kept", ["recovered", "old", "old, by the spec"])
+@pytest.mark.parametrize("kept", ["recovered", "old"])
+@pytest.mark.parametrize("by_spec", [False, True], ids=["by hand", "by the spec"])
 def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files(
-    manage, kept: str
+    manage, by_spec: bool, kept: str
 ) -> None:
     managed = manage(3)
     survivor, *lost = cluster = managed.cluster
@@ -353,13 +354,13 @@ def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files
     for member in lost:
         member.start()
         assert member.wait_exit() == 1
-        advice = says(member, "may have taken writes since")
-        if kept != "old, by the spec":
+        advice = says(member, "may have writes of its own")
+        if not by_spec:
             follow(advice, "mv" if kept == "recovered" else "rm")
     if kept != "recovered":
         survivor.wipe()
-    if kept == "old, by the spec":
-        managed.specify(survivor=lost[0].name)
+    if by_spec:
+        managed.specify(survivor=survivor.name if kept == "recovered" else lost[0].name)
     wait_whole(cluster.start())
     expected = b"recovered" if kept == "recovered" else b"old"
     assert [value_of(member, b"history") for member in cluster] == [expected] * 3
@@ -417,6 +418,57 @@ def test_the_same_request_in_another_history_replaces_no_files(manage, volumes: 
     assert [value_of(member, b"history") for member in cluster] == [b"new"] * 3
 
 
+@pytest.mark.parametrize("kept", ["old", "new"])
+@pytest.mark.parametrize("key", ["survivor", "restore"])
+def test_a_majority_from_another_history_stays_down(manage, key: str, kept: str) -> None:
+    managed = manage(3)
+    survivor, *old = cluster = managed.cluster
+    managed.start_over(*old)
+    managed.recover_alone(survivor)
+    if key == "restore":
+        managed.specify([survivor])
+        managed.restore()
+    managed.specify([survivor, *old])
+    for member in old:
+        member.allowed_exits.add(1)
+        member.start()
+    assert [member.wait_exit() for member in old] == [1, 1]
+    assert value_of(survivor, b"history") == b"new"
+    survivor.stop()
+
+    # They stay down, even while the survivor is silent.
+    for member in old:
+        member.start()
+        assert member.wait_exit() == 1
+        follow(says(member, "may have writes of its own"), "mv" if kept == "new" else "rm")
+    if kept == "old":
+        survivor.wipe()
+    wait_whole(cluster.start())
+    assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
+
+
+def test_an_abandoned_survivor_does_not_keep_a_later_recovery_down(manage) -> None:
+    managed = manage(3)
+    abandoned, survivor, wiped = managed.cluster
+    managed.recover_alone(abandoned)
+    abandoned.kill()
+    managed.specify(survivor=survivor.name)
+    managed.lose(wiped)
+    survivor.start()
+    says(survivor, "promoted a member")
+    survivor.client.put(b"history", b"live")
+    managed.specify()
+    for member in (survivor, wiped):
+        member.stop()
+    abandoned.start()
+    abandoned.wait_healthy()
+    for member in (survivor, wiped):
+        member.start()
+    assert abandoned.wait_exit(60) == 1
+    survivor.wait_healthy()
+    assert value_of(survivor, b"history") == b"live"
+
+
 def test_an_unrelated_history_can_be_kept_after_a_restore(manage) -> None:
     managed = manage(3)
     first, second, old = cluster = managed.cluster
@@ -467,7 +519,8 @@ def test_the_log_of_a_diverged_member_is_not_compared_with_the_survivor_s(manage
     assert [value_of(member, b"history") for member in cluster] == [b"live"] * 3
 
 
-def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage) -> None:
+@pytest.mark.parametrize("down", [1, 2])
+def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage, down: int) -> None:
     managed = manage(3)
     first, lagging, complete = cluster = managed.cluster
     lagging.stop()
@@ -475,7 +528,7 @@ def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage) -> Non
     complete.client.put(b"only", b"on two members")
     managed.recover_alone(first)
     managed.specify()
-    for member in (lagging, complete):
+    for member in (complete, lagging)[:down]:
         member.allowed_exits.add(1)
         member.start()
         assert member.wait_exit() == 1

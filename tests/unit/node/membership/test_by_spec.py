@@ -223,6 +223,30 @@ def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
     assert (decision.reason, list(decision.peers)) == (Reason.TWO_HISTORIES, ["n1"])
 
 
+@pytest.mark.parametrize(
+    ("record", "recovery"),
+    [
+        pytest.param([], None, id="never recovered"),
+        pytest.param(["q"], None, id="separate recoveries"),
+        pytest.param([SURVIVOR.request], SURVIVOR, id="the same request in both"),
+    ],
+)
+def test_a_history_that_no_recovery_has_heard_of_is_not_revived(
+    record: list[str], recovery: Recovery | None
+) -> None:
+    own = files("n2", origin=9, recoveries=record)
+    running = alone(**RECOVERED | {"recoveries": [SURVIVOR.request]})
+    assert decide("n2", own, recovery, n1=running).reason is Reason.SUPERSEDED
+    in_use = replace(real_state("n3"), origin=9, recoveries=record, has_leader=True)
+    assert decide("n2", own, recovery, n1=running, n3=in_use).action is Action.OPEN
+
+
+def test_lost_members_with_a_record_do_not_keep_down_one_that_was_forced_by_hand() -> None:
+    own = files("n1", members=[N1], origin=9, ancestor=ORIGIN, recoveries=["r"])
+    lost = replace(real_state("n2"), recoveries=["r"], has_leader=True)
+    assert decide("n1", own._replace(removed=[N2.ID, N3.ID]), n2=lost).action is Action.OPEN
+
+
 def test_old_files_are_not_served_if_the_recovered_member_can_only_dial_out() -> None:
     heard = Heard([Report(alone(cluster=5, origin=5, recoveries=[RESTORE.request]))], inf)
     decision = decide_by_spec(flags_of("n2", "all members"), Spec({}, RESTORE), files("n2"), heard)
