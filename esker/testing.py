@@ -10,6 +10,7 @@ use the `esker_member` and `esker_cluster` fixtures (`esker.pytest_plugin`).
 
 from __future__ import annotations
 
+import atexit
 import itertools
 import os
 import random
@@ -19,6 +20,7 @@ import socket
 import tempfile
 import time
 import warnings
+from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
@@ -36,6 +38,10 @@ ATTEMPTS_MAX = 4
 """Start attempts per cluster: another process can grab a free port before the member binds it."""
 PORTS = range(20_000, 32_000)
 """Below the ephemeral range, so that no outgoing connection takes the port of a stopped member."""
+RESERVED_MAX = 64
+"""How many ports a process keeps reserved. Each takes a file descriptor."""
+
+_reservations: deque[socket.socket] = deque()
 
 
 class StartFailed(Exception):
@@ -298,12 +304,35 @@ class Cluster:
 
 
 def free_port() -> int:
-    """Return an unused loopback port. A port is reused only after all others have been."""
+    """Return an unused loopback port. A port is reused only after all others have been.
+
+    Other processes that call this function skip the last RESERVED_MAX ports that it has returned.
+    """
     for port in itertools.islice(_candidate_ports(), len(PORTS)):
         with socket.socket() as probe, suppress(OSError):
             probe.bind((HOST, port))
+            _reserve(port)
             return port
     raise StartFailed("no free port on the loopback interface")
+
+
+def _reserve(port: int) -> None:
+    """Hold the UDP port of the same number as a lock, or raise OSError if another process does.
+
+    Otherwise a second test run could take the port of a member that is stopped or still starting.
+    """
+    _release_ports(keep=RESERVED_MAX - 1)
+    with ExitStack() as stack:
+        lock = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+        lock.bind((HOST, port))
+        stack.pop_all()
+    _reservations.append(lock)
+
+
+@atexit.register
+def _release_ports(keep: int = 0) -> None:
+    while len(_reservations) > keep:
+        _reservations.popleft().close()
 
 
 @cache

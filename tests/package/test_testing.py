@@ -156,6 +156,18 @@ def test_a_cluster_starts_again_if_a_port_is_taken(monkeypatch: pytest.MonkeyPat
             assert keys(cluster[0]) == 0
 
 
+def test_another_test_run_skips_a_port_that_is_not_bound_yet() -> None:
+    program = f"from esker import testing; testing.PORTS = [{free_port()}]; testing.free_port()"
+    done = subprocess.run(
+        [sys.executable, "-c", program],
+        env=os.environ | {"PYTEST_XDIST_WORKER_COUNT": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert "StartFailed: no free port" in done.stderr
+
+
 def listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
