@@ -172,7 +172,8 @@ def _availability(members: Members) -> Iterator[Problem]:
             f" respond, and it needs {quorum} ({_reasons(down)}).",
             f"Start at least {quorum - up} of these members with its data, or restore the network."
             " Membership cannot change without quorum. If they are gone for good, restart one"
-            " survivor with --force-new-cluster, or restore a backup.",
+            " survivor with --force-new-cluster, or restore a backup. With esker's Helm chart or"
+            " --cluster-spec, set `survivor` there instead of that flag.",
             _endpoints(down),
         )
         return

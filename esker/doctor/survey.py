@@ -62,6 +62,12 @@ def diagnose(client: BlockingClient, seconds: float) -> Diagnosis:
             break
     clusters = _clusters(client, members, second)
     skipped, own = _skipped(second), {}
+    if not any(member.error for member in second):
+        skipped += [
+            f"{url}: no response, although all members respond. Is a member yet to be added?"
+            for url in client.endpoints
+            if not any(url in cluster for cluster in clusters)
+        ]
     try:
         own = _own_certificates(client)
     except OSError as error:

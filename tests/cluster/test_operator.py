@@ -503,6 +503,12 @@ def test_a_copy_that_was_restored_elsewhere_stays_a_copy(
     assert (state.former_urls, state.ancestor) == ([], 0)
 
 
+def test_doctor_names_a_silent_endpoint_that_is_no_member(new_cluster: NewCluster) -> None:
+    survivor, lost = new_cluster(1).start()[0], new_cluster(1)[0]
+    done = eskerctl.run("doctor", "--seconds=0.1", at=f"{survivor.client_url},{lost.client_url}")
+    assert f"skipped  {lost.client_url}: no response" in done.out
+
+
 def test_doctor_finds_clusters_that_cannot_meet(new_cluster: NewCluster) -> None:
     """A copy at another address is a cluster of its own, however often it is forced."""
     (original,), (copy,) = new_cluster(1).start(), new_cluster(1)
