@@ -137,6 +137,18 @@ def release(installed: Release) -> Iterator[Release]:
     assert "Traceback" not in logs
 
 
+def test_history_max_deletes_old_releases(kubeadm: Kubeadm) -> None:
+    """That is the advice of `eskerctl space` in the README."""
+    upgrade = "helm upgrade --install empty ./empty"
+    secrets = "secrets -l owner=helm,name=empty"
+    kubeadm.shell("helm create empty && rm -r empty/templates")
+    for _ in range(4):
+        kubeadm.shell(upgrade)
+    assert len(kubeadm.get(secrets)["items"]) == 4
+    kubeadm.shell(f"{upgrade} --history-max 2")
+    assert len(kubeadm.get(secrets)["items"]) == 2
+
+
 def test_the_operator_needs_no_cluster_dns(release: Release) -> None:
     release.wait_dns()
     release.ctl("doctor")
