@@ -123,7 +123,7 @@ def test_a_damaged_member_repairs_itself(reader: Reader, tmp_path: Path) -> None
 
 def test_the_commands_in_the_table_of_clients(reader: Reader) -> None:
     reader.read([Step(0, "cluster", "1")])
-    run(reader, "eskerctl put color red")
+    run(reader, inline("eskerctl put color"))
     run(reader, inline("etcdctl "), "color\nred")
     run(reader, inline("curl "), '..."value":"cmVk"...')
 
