@@ -13,7 +13,7 @@ import stat
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -604,7 +604,11 @@ def test_a_changed_password_locks_the_backup_out(
 def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: Path) -> None:
     """There are more than one round has time for, and the backup is killed again halfway."""
     cluster, file, leases = new_servers(ESKER, 1).start(), tmp_path / "restored.db", range(1, 3001)
-    client = cluster[0].client
+
+    def grant(lease: int) -> None:
+        with closing(cluster[0].connect()) as client:
+            client.call("lease/grant", {"ID": lease, "TTL": 999_999})
+            client.put(b"%d" % lease, b"", lease=lease)
 
     def ttls() -> set[int]:
         time.sleep(1)  # Leave the CPU to the lookups.
@@ -616,9 +620,8 @@ def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: 
     with new_backup(tmp_path, cluster) as backup:
         backup.wait_for(1)
         backup.kill()
-        for lease in leases:
-            client.call("lease/grant", {"ID": lease, "TTL": 999_999})
-            client.put(b"%d" % lease, b"", lease=lease)
+        with ThreadPoolExecutor(32) as pool:  # One fsync per write takes minutes on a busy disk.
+            list(pool.map(grant, leases))
         backup.start()
         backup.wait_for(len(leases) + 1)
         backup.kill()
