@@ -115,7 +115,9 @@ install_kube_apiserver() {
     export KUBE_APISERVER
 }
 
+# One test switches a running etcd cluster to esker.
 install_gate_tools() {
+    install_etcd || return
     python3 -c 'import ensurepip' 2>/dev/null || ! can_install || apt_install python3-venv
 }
 
