@@ -47,7 +47,12 @@ _KEEP = (
     " To keep this directory instead, and give up the writes that only that cluster has, stop"
     " that cluster's members and move their data directories away, so that it cannot come back."
     " Then run `{forget}`, do the same on each peer that has exited with this message, and start"
-    " this member and its peers"
+    " this member and its peers{without_shell}"
+)
+_WITHOUT_SHELL = (
+    ". In a pod, which has no shell, join by giving this member an empty volume. To keep its data"
+    " instead, name {name} as the survivor in the cluster spec ({name}#2 if it was named before),"
+    " in place of any other request, and then give that cluster's members empty volumes"
 )
 _RUNS_ETCD = "another member still runs etcd"
 _PRINTED = "the printed settings in place of its --initial-cluster flags"
@@ -160,11 +165,10 @@ _ADVICE = {
         " down. To join that cluster, and give up any such writes, run {move} or use an empty"
         " volume, and start it again." + _KEEP
     ),
-    Reason.UNDONE: Advice(
-        "{data_dir} was recovered, but {cluster} is from before that, and is running again. To"
-        " continue from this directory, and give up what that cluster has taken since, restart the"
-        " other members. To join them instead, give this member an empty volume",
-        "another cluster to stop",
+    Reason.ONLY_RECORD: Advice(
+        "First remove the request for a recovery from the cluster spec. It has been carried out,"
+        " but {data_dir} may have the only record of that. Other members wait for it, and without"
+        " these files it would be carried out again. Then go on as follows. {finding}"
     ),
     Reason.UNRECORDED: Advice(
         "{data_dir} was restored by hand, or its record of recoveries is damaged. So this member"
@@ -184,6 +188,13 @@ _ADVICE = {
         "This member is named as the survivor, but {peer_names} has more recent data. Name that one"
         " instead or, if it is gone for good, restart this member. " + _WITHDRAW,
         "another survivor to be named",
+    ),
+    Reason.OLD_SURVIVOR: Advice(
+        "This member is named as the survivor, but {peer_names} has the data of a later recovery."
+        " Name that one instead, unless the members from before that recovery have served since:"
+        " naming it gives up those writes. To keep them, and give up the recovered cluster's, copy"
+        " the data of {peer_names}, and give it an empty volume. " + _WITHDRAW,
+        "a choice between two histories",
     ),
     Reason.TWO_HISTORIES: Advice(
         "The cluster spec requests a recovery, but the data of {peer_names} is from another history"
@@ -318,6 +329,7 @@ def advise(
         advice = _EMPTY_FORCED
     ways_out = {
         "force": _FORCE,
+        "without_shell": "",
         "start_over": _START_OVER,
         "add_again": f" To add this one again, run {add}, and restart it with {_PRINTED}",
         "rejoin": f"run {move} and {add}, and start it with {_PRINTED}",
@@ -328,6 +340,7 @@ def advise(
         advice = advice._replace(salvage=advice.salvage and decision.action is Action.EXIT)
         ways_out = {
             "force": _FORCE_BY_SPEC,
+            "without_shell": _WITHOUT_SHELL.format(name=flags.name),
             "start_over": _START_OVER_BY_SPEC,
             "add_again": "",
             "rejoin": (

@@ -64,9 +64,9 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     decision = decide(flags._replace(is_existing=False), directory, heard)
     if flags.is_existing and decision.reason in (Reason.NEW, Reason.MISSING_PEERS):
         return Decision(Action.WAIT, Reason.NOT_A_FOUNDER)
-    successor = decision.cluster if decision.action is Action.REPLACE else None
-    if successor and directory.can_be_forced and _is_later(files, successor.state, recovery):
-        return Decision(Action.WAIT, Reason.UNDONE, successor)
+    has_only_record = recovery and not any(recovery.request in each.recoveries for each in related)
+    if decision.reason is Reason.DIVERGED and has_only_record:
+        return Decision(Action.EXIT, Reason.ONLY_RECORD)
     for cluster in current:
         if decision.action is Action.OPEN and _would_compete(flags, directory, heard, cluster):
             return Decision(Action.EXIT, Reason.SUPERSEDED, cluster)
@@ -115,7 +115,7 @@ def _after_recovery(
     if is_usable and not has_lost_only_record:
         if recovery is None or recovery.request in files.recoveries:
             return Decision(Action.EXIT, Reason.SUPERSEDED, later)
-        if files.origin and not later.state.has_replaced(files):
+        if (files.origin or directory.is_unidentified) and not later.state.has_replaced(files):
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
     return _with_new_id(flags, heard, later)
@@ -124,7 +124,7 @@ def _after_recovery(
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:
     """Whether this member has never been in `cluster`, or was removed from it."""
     files = directory.state
-    if directory.condition is Condition.DIVERGED:
+    if directory.condition is Condition.DIVERGED or directory.is_unidentified:
         return False
     if not files.cluster:
         return cluster.seat_of(flags) is None
@@ -180,7 +180,11 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
         if not has_data or _has_more_recent_data(state, files)
     }
     if better:
-        return decision(Action.WAIT, Reason.WRONG_SURVIVOR, max(better, key=better.__getitem__))
+        best = max(better, key=better.__getitem__)
+        # A cluster that was replaced may have served again, and then has the latest writes.
+        if any(_is_successor(rivals[best], state) for state in (files, *rivals.values())):
+            return decision(Action.WAIT, Reason.OLD_SURVIVOR, best)
+        return decision(Action.WAIT, Reason.WRONG_SURVIVOR, best)
     if not has_data:
         return decision(Action.WAIT, Reason.NO_SURVIVOR)
     if unrelated := [name for name, state in rivals.items() if not _are_comparable(state, files)]:

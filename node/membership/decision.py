@@ -90,6 +90,8 @@ class Reason(Enum):
     NOT_A_MEMBER = "not-a-member"
     NOT_ADDED = "not-added"
     NOT_STOPPED = "not-stopped"
+    OLD_SURVIVOR = "old-survivor"
+    ONLY_RECORD = "only-record"
     QUORUM_EXISTS = "quorum-exists"
     RECOVERED = "recovered"
     RECOVERING = "recovering"
@@ -107,7 +109,6 @@ class Reason(Enum):
     TAKEN = "taken"
     TWIN = "twin"
     TWO_HISTORIES = "two-histories"
-    UNDONE = "undone"
     UNKNOWN_PEER = "unknown-peer"
     UNRECORDED = "unrecorded"
     WRONG_SURVIVOR = "wrong-survivor"
@@ -337,6 +338,8 @@ def _with_unusable_files(flags: Flags, directory: Directory, heard: Heard) -> De
     files = directory.state
     if home := _find_home(flags, files, heard):
         cluster, seat = home
+        if directory.is_unidentified:
+            return Decision(Action.WAIT, Reason.RIVAL, cluster)
         if heard.new_id == seat.ID:
             return Decision(Action.JOIN, Reason.REPLACED, *home)
         if not cluster.has_started(seat) and files.member not in (0, seat.ID):
@@ -577,6 +580,8 @@ def _as_only_member(
         has_grown = len(cluster.state.members) > 1 and cluster.state.index > files.index
         is_older_copy = has_grown and files.is_same_cluster(cluster.state)
         if is_older_copy and cluster.has_leader and not files.has_leader:
+            if directory.is_unidentified:
+                return Decision(Action.WAIT, Reason.RIVAL, cluster)
             return _with_unusable_files(flags, directory, heard)
     for other in others:
         if other.has_leader and _is_rival(flags, files, own, other):

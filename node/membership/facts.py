@@ -118,6 +118,15 @@ class Directory(NamedTuple):
         is_intact = self.condition in (Condition.INTACT, Condition.RESTORED, Condition.SUSPECT)
         return is_intact and any(self.state.member == each.ID for each in self.state.members)
 
+    @property
+    def is_unidentified(self) -> bool:
+        """Whether it holds a one-member cluster whose database has no origin yet.
+
+        The WAL may have the origin, and acknowledged writes too. Such files seem to belong to any
+        cluster with the same ID, so they are never given up automatically.
+        """
+        return self.can_be_forced and len(self.state.members) == 1 and not self.state.origin
+
 
 class Report(NamedTuple):
     """What one process says. `url` is where it was asked, or empty if it made contact itself."""

@@ -107,6 +107,27 @@ class Managed:
         for member, volume in zip(kept, volumes, strict=True):
             volume.rename(member.data_dir)
 
+    def overrun_a_restore(self) -> Path:
+        """Clear a restore before the others have joined, and let them stop the restored member.
+        Return the snapshot's path. The key `history` is `old` or `recovered`.
+        """
+        first, *others = self.cluster
+        snapshot = save(first)
+        for member in others:
+            member.kill()
+        self.specify([first], restore=snapshot)
+        wait_recovered(self.cluster, str(snapshot))
+        first.client.put(b"history", b"recovered")
+        first.stop()
+        self.specify([first, *others])
+        for member in others:
+            member.start()
+        others[0].wait_healthy()
+        others[0].client.put(b"history", b"old")
+        first.start()
+        assert first.wait_exit() == 1
+        return snapshot
+
     def restart(self) -> None:
         for member in self.cluster:
             member.kill()
@@ -366,6 +387,59 @@ def test_lost_members_that_served_after_the_request_was_cleared_keep_their_files
     assert [value_of(member, b"history") for member in cluster] == [expected] * 3
 
 
+@pytest.mark.parametrize("kept", ["old", "new"])
+@pytest.mark.parametrize("has_spec", [True, False], ids=["with a spec", "without one"])
+def test_a_survivor_that_was_killed_early_is_not_taken_for_an_older_copy(
+    manage, has_spec: bool, kept: str
+) -> None:
+    """Its new origin is only in its WAL, so its files seem to fit any cluster with the same ID."""
+    managed = manage(3)
+    survivor, *old = cluster = managed.cluster
+    managed.start_over(*old)
+    survivor.stop()
+    if not has_spec:
+        for member in cluster:
+            del member.flags["cluster-spec"]
+    flags = survivor.flags
+    survivor.flags = flags | {"force-new-cluster": "true", "backend-batch-interval": "10m"}
+    survivor.start()
+    survivor.wait_healthy()
+    survivor.client.put(b"history", b"new")
+    survivor.kill()
+    survivor.flags = flags
+    for member in old:
+        member.start()
+    old[0].wait_healthy()
+    write(old[0], "")
+    survivor.start()
+    advice = says(survivor, "waiting for another cluster to stop")
+    if kept == "old":
+        survivor.stop()
+        follow(advice, "mv")
+        survivor.start()
+    else:
+        for member in old:
+            member.kill()
+    survivor.wait_healthy()
+    assert value_of(survivor, b"history") == kept.encode()
+
+
+@pytest.mark.parametrize("kept", ["old", "recovered"])
+def test_a_later_recovery_may_not_have_the_latest_writes(manage, kept: str) -> None:
+    managed = manage(3)
+    recovered, old, _ = cluster = managed.cluster
+    managed.overrun_a_restore()
+    managed.specify(survivor=old.name)
+    recovered.start()
+    says(old, "gives up those writes")
+    survivor = old if kept == "old" else recovered
+    managed.specify(survivor=survivor.name)
+    if kept == "old":
+        managed.lose(recovered)
+    wait_recovered(cluster, f"survivor: {survivor.name}")
+    assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
+
+
 def test_a_survivor_that_lags_is_not_forced(manage) -> None:
     managed = manage(3)
     lagging, *others = cluster = managed.cluster
@@ -579,6 +653,26 @@ def test_an_old_restore_is_not_repeated_by_the_only_listed_member(manage) -> Non
     assert [member.wait_exit(60) for member in others] == [0, 0]
     wait_whole(managed.cluster)
     assert value_of(first, b"color") == b"later"
+
+
+@pytest.mark.parametrize("kept", ["old", "recovered"])
+def test_a_member_that_stays_down_has_the_only_record_of_a_restore(manage, kept: str) -> None:
+    managed = manage(3)
+    first, *others = cluster = managed.cluster
+    managed.specify(restore=managed.overrun_a_restore())
+    first.start()
+    assert first.wait_exit() == 1
+    advice = says(first, "First remove the request")
+    managed.specify()
+    if kept == "old":
+        follow(advice, "mv")
+    else:
+        assert "name n1 as the survivor" in advice
+        managed.specify(survivor=first.name)
+        managed.lose(*others)
+    wait_whole(cluster.start())
+    assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
+    assert first.log().count("restoring a snapshot") == 1
 
 
 def test_a_restore_waits_while_the_spec_is_unreadable(manage, tmp_path: Path) -> None:

@@ -67,7 +67,7 @@ def alone(**changes: Any) -> Description:
         (files("n1", "empty"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1", "damaged"), files("n2", position=Position(1, 1, 1)), Reason.WRONG_SURVIVOR),
         (files("n1", "empty"), files("n2", "empty"), Reason.NO_SURVIVOR),
-        (files("n1"), files("n2", **RECOVERED), Reason.WRONG_SURVIVOR),
+        (files("n1"), files("n2", **RECOVERED), Reason.OLD_SURVIVOR),
         (files("n1", **RECOVERED), files("n2", position=Position(1, 1, 1)), Reason.REQUESTED),
         (files("n1", members=[N2, N3]), files("n2", "damaged"), Reason.NO_SURVIVOR),
     ],
@@ -160,7 +160,21 @@ def test_a_recovery_counts_although_its_clock_was_behind(own: Directory) -> None
     recovered = files("n2", origin=5, recoveries=["q", "r"], replaced=[9, 10])
     n2 = stopped("n2", recovered, SURVIVOR)
     assert decide("n1", own, n2=n2).reason is Reason.RECOVERED
-    assert decide("n1", own, SURVIVOR, n2=n2).reason is Reason.WRONG_SURVIVOR
+    assert decide("n1", own, SURVIVOR, n2=n2).reason is Reason.OLD_SURVIVOR
+
+
+def test_an_empty_survivor_does_not_call_a_later_recovery_more_recent() -> None:
+    n2, n3 = stopped("n2", files("n2"), SURVIVOR), stopped("n3", files("n3", **RECOVERED), SURVIVOR)
+    decision = decide("n1", files("n1", "empty"), SURVIVOR, n2=n2, n3=n3)
+    assert (decision.reason, list(decision.peers)) == (Reason.OLD_SURVIVOR, ["n3"])
+
+
+def test_a_member_that_stays_down_says_if_only_it_has_the_record() -> None:
+    own = files("n1", "diverged", recoveries=[RESTORE.request])
+    assert decide("n1", own, RESTORE).reason is Reason.ONLY_RECORD
+    assert decide("n1", own).reason is Reason.DIVERGED
+    n2 = replace(real_state("n2"), recoveries=[RESTORE.request])
+    assert decide("n1", own, RESTORE, n2=n2).reason is Reason.DIVERGED
 
 
 def test_only_a_survivor_goes_on_without_a_silent_member() -> None:
@@ -262,11 +276,30 @@ def test_of_two_separate_recoveries_only_the_spec_picks_one(
     assert (decide("n2", own, recovery, n1=other).action is Action.REPLACE) == is_offered
 
 
-def test_a_survivor_keeps_its_files_if_the_old_majority_returns() -> None:
+@pytest.mark.parametrize(
+    ("changes", "recovery", "reason"),
+    [
+        pytest.param({}, None, Reason.RIVAL, id="its original"),
+        pytest.param({"origin": 9}, None, Reason.RIVAL, id="another history"),
+        pytest.param({"origin": 9, "members": [N2, N3]}, None, Reason.RIVAL, id="without a seat"),
+        pytest.param(
+            {"origin": 9, "recoveries": [RESTORE.request]},
+            RESTORE,
+            Reason.TWO_HISTORIES,
+            id="recovered separately",
+        ),
+    ],
+)
+def test_a_survivor_keeps_its_files_if_an_old_majority_returns(
+    changes: dict[str, Any], recovery: Recovery | None, reason: Reason
+) -> None:
     """It was killed so soon that its database has no new origin yet."""
     own = files("n1", members=[N1], origin=0, recoveries=[SURVIVOR.request], replaced=[ORIGIN])
-    old = replace(real_state("n2"), index=200, has_leader=True)
-    assert decide("n1", own, n2=old).reason is Reason.UNDONE
+    old = replace(real_state("n2"), index=200, has_leader=True, **changes)
+    decision = decide("n1", own, recovery, n2=old)
+    assert (decision.action, decision.reason) == (Action.WAIT, reason)
+    on_another_machine = decide("n3", own, recovery, n2=old)
+    assert on_another_machine.action is Action.WAIT
 
 
 @pytest.mark.parametrize(
