@@ -237,23 +237,26 @@ def test_members_that_were_added_and_removed(new_cluster: NewCluster, etcd: Prog
 def test_switching_back_early_loses_nothing(new_cluster: NewCluster) -> None:
     """Two members go back while the third is converting, so it must not use the result."""
     cluster = started(new_cluster(), ANY_ETCD)
-    leader, followers = cluster.wait_leader(), cluster.followers()
-    kill(followers)
-    run("put", "never", "committed", "--command-timeout=200ms", at=leader.client_url)
-    kill([leader])
-    switch(followers)
-    leader.command = COMMAND
-    leader.start(failpoints="adopt.after_convert=sleep(3000)")
-    says(leader, "converting etcd's database")
-    with leader.paused():
-        kill(followers)
-    for member in followers:
+    kill(cluster)
+    for member in cluster:
+        member.command = COMMAND
+        member.start(failpoints="adopt.after_convert=sleep(3000)")
+
+    def is_converting(member: Member) -> bool:
+        return "converting etcd's database" in member.log()
+
+    wait_until("one is converting", lambda: any(map(is_converting, cluster)))
+    *others, converter = sorted(cluster, key=is_converting)
+    with converter.paused():
+        kill(others)
+        seen = len(converter.log())
+    for member in others:
         member.command = (ANY_ETCD.etcd,)
         member.start()
-    says(leader, "still runs etcd")
-    wait_until("a write", lambda: bool(followers[0].client.put(b"color", b"red")))
-    kill(followers)
-    switch(followers)
+    wait_until("it waits again", lambda: "still runs etcd" in converter.log()[seen:])
+    wait_until("a write", lambda: bool(others[0].client.put(b"color", b"red")))
+    kill(others)
+    switch(others)
     assert has_color(cluster)
 
 
