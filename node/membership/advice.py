@@ -51,8 +51,8 @@ _KEEP = (
 )
 _WITHOUT_SHELL = (
     ". In a pod, which has no shell, join by giving this member an empty volume. To keep its data"
-    " instead, name {name} as the survivor in the cluster spec ({name}#2 if it was named before),"
-    " in place of any other request, and then give that cluster's members empty volumes"
+    " instead, name {name} as the survivor in the cluster spec, in place of any other request, and"
+    " follow its log. If it was named before, add a new number, as in {name}#2"
 )
 _RUNS_ETCD = "another member still runs etcd"
 _PRINTED = "the printed settings in place of its --initial-cluster flags"
@@ -167,8 +167,8 @@ _ADVICE = {
     ),
     Reason.ONLY_RECORD: Advice(
         "First remove the request for a recovery from the cluster spec. It has been carried out,"
-        " but {data_dir} may have the only record of that. Other members wait for it, and without"
-        " these files it would be carried out again. Then go on as follows. {finding}"
+        " but {data_dir} may have the only record of that. If so, the other members wait for it,"
+        " and it would be repeated once these files are gone. Then go on as follows. {finding}"
     ),
     Reason.UNRECORDED: Advice(
         "{data_dir} was restored by hand, or its record of recoveries is damaged. So this member"
@@ -191,9 +191,10 @@ _ADVICE = {
     ),
     Reason.OLD_SURVIVOR: Advice(
         "This member is named as the survivor, but {peer_names} has the data of a later recovery."
-        " Name that one instead, unless the members from before that recovery have served since:"
-        " naming it gives up those writes. To keep them, and give up the recovered cluster's, copy"
-        " the data of {peer_names}, and give it an empty volume. " + _WITHDRAW,
+        " Name that one instead (with a new number if it was named before, as in {peer_names}#2),"
+        " unless the members from before that recovery have served since: naming it gives up those"
+        " writes. To keep them, and give up the recovered cluster's, copy the volume of"
+        " {peer_names}, and give it an empty one. " + _WITHDRAW,
         "a choice between two histories",
     ),
     Reason.TWO_HISTORIES: Advice(
@@ -265,6 +266,14 @@ _ADVICE = {
         " cluster and move its data directories away. To join it instead, stop this member, run"
         " {join}, and start it with {settings}. To run both, remove this address from one of them",
         "another cluster to stop",
+    ),
+    Reason.UNIDENTIFIED: Advice(
+        "{data_dir} dates from the first moments of a one-member cluster. It may be an older copy"
+        " from {cluster}, or have data of its own. To join that cluster, and give up any such data,"
+        " stop this member, run {join}, and start it with {settings}. To keep this directory"
+        " instead, and give up the writes that only that cluster has, stop that cluster's members"
+        " and move their data directories away{without_shell}",
+        "a choice between two histories",
     ),
     Reason.RESTORED_AGAIN: Advice(
         "{data_dir} was just restored, but {cluster} was restored from the same file before, and is"

@@ -109,6 +109,7 @@ class Reason(Enum):
     TAKEN = "taken"
     TWIN = "twin"
     TWO_HISTORIES = "two-histories"
+    UNIDENTIFIED = "unidentified"
     UNKNOWN_PEER = "unknown-peer"
     UNRECORDED = "unrecorded"
     WRONG_SURVIVOR = "wrong-survivor"
@@ -339,7 +340,7 @@ def _with_unusable_files(flags: Flags, directory: Directory, heard: Heard) -> De
     if home := _find_home(flags, files, heard):
         cluster, seat = home
         if directory.is_unidentified:
-            return Decision(Action.WAIT, Reason.RIVAL, cluster)
+            return Decision(Action.WAIT, Reason.UNIDENTIFIED, cluster)
         if heard.new_id == seat.ID:
             return Decision(Action.JOIN, Reason.REPLACED, *home)
         if not cluster.has_started(seat) and files.member not in (0, seat.ID):
@@ -581,7 +582,7 @@ def _as_only_member(
         is_older_copy = has_grown and files.is_same_cluster(cluster.state)
         if is_older_copy and cluster.has_leader and not files.has_leader:
             if directory.is_unidentified:
-                return Decision(Action.WAIT, Reason.RIVAL, cluster)
+                return Decision(Action.WAIT, Reason.UNIDENTIFIED, cluster)
             return _with_unusable_files(flags, directory, heard)
     for other in others:
         if other.has_leader and _is_rival(flags, files, own, other):

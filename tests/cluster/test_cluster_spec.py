@@ -412,7 +412,7 @@ def test_a_survivor_that_was_killed_early_is_not_taken_for_an_older_copy(
     old[0].wait_healthy()
     write(old[0], "")
     survivor.start()
-    advice = says(survivor, "waiting for another cluster to stop")
+    advice = says(survivor, "or have data of its own")
     if kept == "old":
         survivor.stop()
         follow(advice, "mv")
@@ -658,7 +658,7 @@ def test_an_old_restore_is_not_repeated_by_the_only_listed_member(manage) -> Non
 @pytest.mark.parametrize("kept", ["old", "recovered"])
 def test_a_member_that_stays_down_has_the_only_record_of_a_restore(manage, kept: str) -> None:
     managed = manage(3)
-    first, *others = cluster = managed.cluster
+    first, *_ = cluster = managed.cluster
     managed.specify(restore=managed.overrun_a_restore())
     first.start()
     assert first.wait_exit() == 1
@@ -669,7 +669,8 @@ def test_a_member_that_stays_down_has_the_only_record_of_a_restore(manage, kept:
     else:
         assert "name n1 as the survivor" in advice
         managed.specify(survivor=first.name)
-        managed.lose(*others)
+        first.start()
+        wait_recovered(cluster, "survivor: n1")
     wait_whole(cluster.start())
     assert [value_of(member, b"history") for member in cluster] == [kept.encode()] * 3
     assert first.log().count("restoring a snapshot") == 1

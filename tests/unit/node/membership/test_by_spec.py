@@ -279,9 +279,11 @@ def test_of_two_separate_recoveries_only_the_spec_picks_one(
 @pytest.mark.parametrize(
     ("changes", "recovery", "reason"),
     [
-        pytest.param({}, None, Reason.RIVAL, id="its original"),
-        pytest.param({"origin": 9}, None, Reason.RIVAL, id="another history"),
-        pytest.param({"origin": 9, "members": [N2, N3]}, None, Reason.RIVAL, id="without a seat"),
+        pytest.param({}, None, Reason.UNIDENTIFIED, id="its original"),
+        pytest.param({"origin": 9}, None, Reason.UNIDENTIFIED, id="another history"),
+        pytest.param(
+            {"origin": 9, "members": [N2, N3]}, None, Reason.UNIDENTIFIED, id="without a seat"
+        ),
         pytest.param(
             {"origin": 9, "recoveries": [RESTORE.request]},
             RESTORE,
