@@ -89,9 +89,9 @@ def manager(tmp_path: Path) -> Iterator[socket.socket]:
 def test_etcd_deployment(
     deployment: Path, tmp_path: Path, replaced: Mapping[str, str], manager: socket.socket
 ) -> None:
-    text = deployment.read_text()
-    for old, new in replaced.items():
-        text = text.replace(old, new)
+    # Replace in one pass, because a free port such as 23807 begins with one of etcd's ports.
+    pattern = "|".join(map(re.escape, replaced))
+    text = re.sub(pattern, lambda found: replaced[found.group()], deployment.read_text())
     arguments, environment = start_of(deployment, text, tmp_path)
     inherited = {name: text for name, text in os.environ.items() if name[:5] != "ETCD_"}
     # The compose file sets no peer URLs, and another test may be using the default port.
