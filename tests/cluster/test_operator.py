@@ -601,8 +601,9 @@ def test_a_member_is_not_adopted_by_a_cluster_that_lists_its_address(
     for each in ours:
         each.kill()
     FAULTS[fault](member)
+    earlier = len(member.log())  # Its first start may have waited too.
     member.start()
-    says(member, "waiting for")
+    wait_until("it waits", lambda: "waiting for" in member.log()[earlier:])
     assert member.client.send("GET", "/livez")[0] == 200
     ours.start()
     wait_whole(ours)
