@@ -280,31 +280,33 @@ def test_responses_without_a_reader(cluster: Cluster) -> None:
             dial(member, stack, buffer=4096).sendall(post("kv/range", everything))
 
 
-def test_long_responses_without_a_reader(new_cluster: NewCluster) -> None:
+@pytest.mark.parametrize(
+    ("environment", "growth_bytes"),
+    [({}, RESPONSES_BYTES), ({"MALLOC_MMAP_THRESHOLD_": "65536"}, GROWTH_BYTES)],
+    ids=["heap", "mmap"],
+)
+def test_long_responses_without_a_reader(
+    new_cluster: NewCluster, environment: dict[str, str], growth_bytes: int
+) -> None:
     """Long responses wait for a shared amount of memory, however the client requested them, while
     other clients read. A client that starts to read gets its whole response.
 
-    The allocator may keep the memory of long responses for the next ones. So the second attack
-    shows whether memory is lost.
+    glibc shrinks its heap only from the top, so one live block there keeps all freed responses
+    resident. Only if each value has its own mapping does the resident size tell that from a leak.
     """
-    member = new_cluster(1).start()[0]
+    member = new_cluster(1)[0]
+    member.start(environment=environment)
+    member.wait_healthy()
     for number in range(1000):
         member.client.put(b"bulk/%03d" % number, os.urandom(100_000))
     everything = {"key": b64(b"bulk/"), "range_end": b64(b"bulk0")}
     body = json.dumps(everything).encode()
     reader = member.connect(60)
     _, before = reader.send("POST", "/v3/kv/range", body)
-
-    def request_without_reading(stack: ExitStack) -> None:
+    with attacked(member, growth_bytes) as stack:
         for _ in range(40):
-            reader = dial(member, stack, buffer=4096)
-            reader.sendall(post("kv/range", body))
+            dial(member, stack, buffer=4096).sendall(post("kv/range", body))
         time.sleep(10)
-
-    with ExitStack() as first:
-        request_without_reading(first)
-    with attacked(member) as stack:
-        request_without_reading(stack)
         print(f"{peak(member) >> 20} MiB at most")
     assert peak(member) < RESPONSES_BYTES
     status, after = reader.send("POST", "/v3/kv/range", body)
