@@ -82,7 +82,7 @@ class DataDirectory:
     - `found`: the result of the last `examine`.
     - `_loaded`: the open files, if they are intact, until a member takes them over.
     - `_etcd`: etcd's files, if it holds such. `_prepared` says what is ready to replace them.
-    - `_recovery`: the request in the cluster spec. `_is_staged` says that its restore is ready.
+    - `_recovery`: the request in the cluster spec. `is_staged` says that its restore is ready.
     - `_had_files`: this process has seen files of a member in the directory.
     - `_examined`: the fingerprint of the files at the last `examine`.
     - `_seen`: their latest fingerprint, and since when they have had it.
@@ -111,7 +111,7 @@ class DataDirectory:
         self._etcd: EtcdDirectory | None = None
         self._prepared: tuple[MemberIdentity | None, int] | None = None
         self._recovery, self._recoveries = recovery, builder.recoveries
-        self._staged, self._is_staged = StagedRestore(config), False
+        self._staged, self.is_staged = StagedRestore(config), False
         self._examined: object = None
         self._seen: tuple[object, float] = None, 0.0
         self._recheck_at = 0.0
@@ -131,6 +131,7 @@ class DataDirectory:
         state = msgspec.structs.replace(
             found.state, recoveries=list(record.requests), replaced=list(record.replaced)
         )
+        state.fence = record.fence
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
@@ -304,14 +305,14 @@ class DataDirectory:
             # If staging created it, that would look like somebody else's change, and be repeated.
             make_directory(self._seams.disk, self._config.data_dir)
             await self.examine()
-        if not self._is_staged:
+        if not self.is_staged:
             log.info("restoring a snapshot", extra={"from": recovery.snapshot})
             try:
                 path = await staged.fetch(recovery.snapshot)
                 await _in_thread(partial(staged.build, path, revision))
             except OSError as error:
                 raise RestoreError(logs.reason(error)) from error
-            self._is_staged = True
+            self.is_staged = True
             return
         self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
         self._lock_new()
@@ -365,7 +366,7 @@ class DataDirectory:
         self._unload()
         self._adoption.close()
         self._etcd = self._prepared = None
-        self._is_staged = False
+        self.is_staged = False
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.close()

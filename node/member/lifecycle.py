@@ -17,6 +17,8 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 
+import msgspec
+
 from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
 from esker.node.member.build import Builder
@@ -26,11 +28,11 @@ from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.advice import Advice, advise, finding_of
-from esker.node.membership.by_spec import decide_by_spec
+from esker.node.membership.by_spec import decide_by_spec, heed_fence, recovery_name
 from esker.node.membership.decision import Action, Decision, Reason, decide
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import SpecSource
+from esker.node.membership.spec import SpecSource, fence_name
 from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
@@ -69,10 +71,11 @@ async def run_member(
 
     Raises Restart, BootstrapError with advice for the operator, or whatever stopped the member.
     """
-    source = SpecSource(config) if config.cluster_spec else None
+    memory = memory or Memory()
+    source = SpecSource(config, memory.fence) if config.cluster_spec else None
     if source is not None:
         config = await _with_spec(config, source)
-    life = _Lifecycle(with_auto_tls(config), seams, shutdown, memory or Memory(), source)
+    life = _Lifecycle(with_auto_tls(config), seams, shutdown, memory, source)
     try:
         member = await life.start()
         opened(member)
@@ -87,6 +90,10 @@ async def run_member(
         if member.was_removed:
             stopped()
             await life.after_removal(member)
+    except Restart as restart:
+        if source is not None:
+            restart.memory = msgspec.structs.replace(restart.memory, fence=source.fence)
+        raise
     finally:
         await life.end()
 
@@ -159,10 +166,12 @@ class _Lifecycle:
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
             loaded = await files.open(force=True)
-            files.record_recovery(_record_after(decision, files.found, heard))
+            files.record_recovery(_record_after(decision, files.found, heard, self._fence()))
         elif decision.action is Action.FOUND:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
+            if fence := self._fence():
+                files.record(Record(fence=fence))
             loaded = await files.create(None, decision.floor)
         else:
             loaded = await files.create(self._prepare_join(decision), decision.floor)
@@ -177,6 +186,7 @@ class _Lifecycle:
             decision = decide(self._survey.flags, found, heard)
         else:
             decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
+            decision = heed_fence(self._source.fence, found, heard, decision)
         self._survey.announce(found, decision)
         return decision
 
@@ -201,6 +211,9 @@ class _Lifecycle:
                 await self._waiting.report("its cluster spec", _UNCONFIRMED)
                 await asyncio.sleep(POLL_SECONDS)
                 continue
+            if fence := self._new_fence(decision, heard):
+                await self._write_fence(fence)
+                continue
             if decision.action is Action.RESTORE:
                 await self._work_on("a restore", self._restore(decision, heard))
                 continue
@@ -223,10 +236,40 @@ class _Lifecycle:
                 raise Restart("the cluster spec has changed", self._memory)
 
     async def _is_confirmed(self) -> bool:
-        """Whether the spec still says the same. The operator may be withdrawing its request."""
+        """Whether the spec and the fence are unchanged. The request may have been withdrawn."""
         assert self._source is not None
+        fence = self._source.fence
         await self._source.refresh()
-        return self._source.current == self._spec
+        return (self._source.current, self._source.fence) == (self._spec, fence)
+
+    def _fence(self) -> str:
+        """What a cluster that starts now must record, so that the fence lets it run."""
+        return self._source.fence if self._source else ""
+
+    def _new_fence(self, decision: Decision, heard: Heard) -> str:
+        """What must be written to the fence before `decision` is carried out, or "".
+
+        A restore is staged first, so that one which fails can simply be withdrawn.
+        """
+        if not decision.recovery or not fence_name(self._config.cluster_spec):
+            return ""
+        is_restoring = decision.action is Action.RESTORE and self._files.is_staged
+        is_due = is_restoring or decision.action is Action.FORCE
+        name = recovery_name(decision.recovery, heard)
+        return name if is_due and name != self._fence() else ""
+
+    async def _write_fence(self, recovery: str) -> None:
+        assert self._source is not None
+        try:
+            await self._source.write_fence(recovery)
+        except (OSError, ValueError) as error:
+            advice = (
+                f"This member must write the ConfigMap {fence_name(self._config.cluster_spec)}"
+                " before the recovery. Check that it can reach the API, and that its role"
+                f" and the namespace's quota and policies let it create and patch that: {error}"
+            )
+            await self._waiting.report("the Kubernetes API", advice)
+            await asyncio.sleep(POLL_SECONDS)
 
     async def _work_on(self, state: str, work: Coroutine[None, None, None]) -> None:
         """Take a long step. Keep reporting meanwhile, so that probes get a response."""
@@ -244,7 +287,7 @@ class _Lifecycle:
         assert decision.recovery is not None
         files = self._files
         revision = max([files.found.state.revision, *(r.state.revision for r in heard.reports)])
-        record = _record_after(decision, files.found, heard)
+        record = _record_after(decision, files.found, heard, self._fence())
         try:
             await files.restore(decision.recovery, record, revision)
         except RestoreError as error:
@@ -267,7 +310,7 @@ class _Lifecycle:
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
         state = decision.cluster.state
-        files.record(Record(tuple(state.recoveries), tuple(state.replaced)))
+        files.record(Record(tuple(state.recoveries), tuple(state.replaced), state.fence))
         log.info(
             "joining", extra={"cluster": f"{own.cluster_id:x}", "member": f"{own.member_id:x}"}
         )
@@ -383,7 +426,7 @@ def _denied(config: NodeConfig, error: PermissionError) -> str:
     )
 
 
-def _record_after(decision: Decision, directory: Directory, heard: Heard) -> Record:
+def _record_after(decision: Decision, directory: Directory, heard: Heard, fence: str) -> Record:
     """The earlier requests stay on record, so that rolling the spec back does not repeat them."""
     assert decision.recovery is not None
     states = (directory.state, *(report.state for report in heard.reports))
@@ -393,4 +436,4 @@ def _record_after(decision: Decision, directory: Directory, heard: Heard) -> Rec
     replaced: set[int] = set()
     for state in (directory.state, *stopped):
         replaced |= {state.origin, *state.replaced}
-    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})))
+    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})), fence)

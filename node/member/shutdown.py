@@ -30,11 +30,13 @@ class Memory(msgspec.Struct, frozen=True):
     """What a member takes along when it restarts itself.
 
     `suspicion` is damage that the next start may not find. `former` describes its cluster, so that
-    it does not found another if its files are gone.
+    it does not found another if its files are gone. `fence` is that of its cluster spec, which the
+    next start may be unable to read.
     """
 
     suspicion: str = ""
     former: Description | None = None
+    fence: str | None = None
 
 
 class Restart(Exception):

@@ -15,6 +15,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.membership.by_spec import SILENCE_SECONDS
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard
+from esker.node.membership.spec import fence_name
 from esker.node.storage.bootstrap import BUILDING, CHECK_VOLUMES, Directories
 from esker.node.storage.damage import move_away_command
 
@@ -42,7 +43,7 @@ _FORCE_BY_SPEC = (
     " --set survivor=NAME; if that was done for it before, NAME#2)"
 )
 _START_OVER_BY_SPEC = "request a restore there (with Helm: --set restore.to=latest)"
-_WITHDRAW = "Nothing has changed yet, and the members continue if you remove the request"
+_WITHDRAW = "This request has changed no data yet, and you can still remove it"
 _KEEP = (
     " To keep this directory instead, and give up the writes that only that cluster has, stop"
     " that cluster's members and move their data directories away, so that it cannot come back."
@@ -56,6 +57,21 @@ _WITHOUT_SHELL = (
 )
 _RUNS_ETCD = "another member still runs etcd"
 _PRINTED = "the printed settings in place of its --initial-cluster flags"
+_FENCED_SURVIVOR = Advice(
+    "This member is named as the survivor, but its data is from before the last recovery, which"
+    " `kubectl describe configmap {fence}` shows. If the recovered data is gone for good, or that"
+    " recovery never finished, run `kubectl delete configmap {fence}`. Otherwise remove this"
+    " request, and start the recovered members",
+    "a choice between two histories",
+)
+_FENCED_UNRECORDED = Advice(
+    "{data_dir} was restored by hand, or its record of recoveries is damaged, so it may be from"
+    " before the last recovery. If other members have the data that you want, give this one an"
+    " empty volume. To serve this directory, first give an empty volume to each member that may"
+    " have another history, including those that are down. Then run `kubectl delete configmap"
+    " {fence}`",
+    "a choice between two histories",
+)
 _NEW_ID = Advice(
     "The {cluster} has a seat for this member, but {missing}. So this member has asked the leader"
     " for a new ID, and joins when it has one. If that takes long, start the other members",
@@ -159,11 +175,20 @@ _ADVICE = {
         " logs of the others. If the recovered members are gone, make a new request",
         "a recovery",
     ),
+    Reason.FENCED: Advice(
+        "This member would serve data from before the last recovery, which `kubectl describe"
+        " configmap {fence}` shows. Start the recovered members, and remove any other request from"
+        " the cluster spec. If they serve the right data and this member still waits, give it an"
+        " empty volume. Only if their data is gone for good, or that recovery never finished,"
+        " {force}, and then run `kubectl delete configmap {fence}`",
+        "the recovered members",
+    ),
     Reason.SUPERSEDED: Advice(
         "The {cluster} was recovered without {data_dir}, which may have writes of its own, even"
         " more recent ones. No request in the cluster spec discards them, so this member stays"
-        " down. To join that cluster, and give up any such writes, run {move} or use an empty"
-        " volume, and start it again." + _KEEP
+        " down. First check that that cluster still serves, since this may be the only copy by now."
+        " To join it, and give up any such writes, run {move} or use an empty volume, and start"
+        " this member again." + _KEEP
     ),
     Reason.ONLY_RECORD: Advice(
         "First remove the request for a recovery from the cluster spec. It has been carried out,"
@@ -336,6 +361,10 @@ def advise(
     advice = _NEW_ID if needs_id else _ADVICE[decision.reason]
     if decision.reason is Reason.NO_REPAIR and config.force_new_cluster and directory.is_empty:
         advice = _EMPTY_FORCED
+    if decision.reason is Reason.FENCED and directory.has_lost_record:
+        advice = _FENCED_UNRECORDED
+    if decision.reason is Reason.FENCED and decision.recovery:
+        advice = _FENCED_SURVIVOR
     ways_out = {
         "force": _FORCE,
         "without_shell": "",
@@ -363,6 +392,7 @@ def advise(
         **ways_out,
         request=decision.recovery.request if decision.recovery else "",
         by=decision.recovery.by if decision.recovery else "",
+        fence=fence_name(config.cluster_spec),
         peer_names=", ".join(decision.peers),
         name=flags.name,
         urls=urls,

@@ -73,6 +73,30 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     return decision
 
 
+def recovery_name(recovery: Recovery, heard: Heard) -> str:
+    """What this process writes to the fence. A request may be repeated once its record is lost."""
+    return f"{recovery.request} (attempt {heard.process:x})"
+
+
+def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decision) -> Decision:
+    """Wait, if `decision` would run, force or join a cluster that has not recorded `fence`.
+
+    To a majority of the old members, a silent survivor looks like one member that is down. A new
+    survivor is no exception, because a rollback can bring back a request that was a mistake.
+    """
+    if not fence or (decision.recovery and fence == recovery_name(decision.recovery, heard)):
+        return decision
+    if decision.action in (Action.OPEN, Action.FORCE):
+        state = directory.state
+    elif decision.action in (Action.FOUND, Action.JOIN, Action.REPLACE) and decision.cluster:
+        state = decision.cluster.state
+    else:
+        return decision
+    if state.fence == fence:
+        return decision
+    return Decision(Action.WAIT, Reason.FENCED, recovery=decision.recovery)
+
+
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:
     """Whether opening these files could revive an unrelated history beside a recovered `cluster`.
 

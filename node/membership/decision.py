@@ -74,6 +74,7 @@ class Reason(Enum):
     ETCD_PEERS = "etcd-peers"
     ETCD_TWIN = "etcd-twin"
     ETCD_UNREACHABLE = "etcd-unreachable"
+    FENCED = "fenced"
     FOREIGN = "foreign"
     INTACT = "intact"
     LISTENING = "listening"

@@ -51,6 +51,7 @@ class Description(msgspec.Struct):
     - `etcd`: its directory still has etcd's files, which have come this far.
     - `recoveries`: the requests of the cluster spec that its cluster has carried out.
     - `replaced`: the origins of the clusters that those recoveries have replaced.
+    - `fence`: what the spec's fence said when its cluster was recovered or founded.
     - `has_diverged`: its log conflicts with its cluster's, so it would stay down but for a request.
     - `awaits`: the request for which it has stopped.
     - `unlisted`: the IDs of the members that its cluster spec does not list.
@@ -89,6 +90,7 @@ class Description(msgspec.Struct):
     adopted: tuple[int, int] | None = None
     replaced: list[int] = []
     has_diverged: bool = False
+    fence: str = ""
 
     @property
     def urls(self) -> frozenset[str]:

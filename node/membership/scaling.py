@@ -40,7 +40,7 @@ LEAVE_SECONDS = 50.0
 
 class Scaling(Feature):
     """`description()` is this member's. `restart(reason)` is called if the spec requests a
-    recovery, which only a starting member can take part in.
+    recovery, which only a starting member can take part in, or if this member has missed one.
     """
 
     def __init__(
@@ -81,6 +81,8 @@ class Scaling(Feature):
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
                     )
+            if (fence := self._source.fence) and fence != self._description().fence:
+                self._restart(f"the cluster was recovered without this member ({fence})")
             if (spec := self._source.current) and self._consensus.is_leader:
                 try:
                     await self._add_next(spec)

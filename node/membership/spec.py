@@ -7,12 +7,17 @@ It is opt-in (`--cluster-spec`). Every member polls the same document, a YAML fi
     restore: /backups/snapshot.db
 
 `scaling.py` makes the membership follow the list. `by_spec.py` decides what a starting member does.
+
+A ConfigMap also has a fence: a second ConfigMap that names the last recovery. The members write it
+themselves, so it outlives the request, a rollback and the release. Files that have not recorded
+that name are not served. A file has no fence, since each machine may have its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -25,6 +30,8 @@ from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.spec")
 
+FENCE_VARIABLE = "ESKER_FENCE"
+"""The fence as the kubelet saw it. After a reboot, a pod may start before it can reach the API."""
 POLL_SECONDS = 2.0
 _CONFIRM_SECONDS = 0.5
 _KEYS = ("members", "survivor", "restore", "restore-options")
@@ -87,6 +94,15 @@ def parse_spec(document: object) -> Spec:
     return Spec(members)
 
 
+def fence_name(place: str) -> str:
+    """Return the ConfigMap that has the fence of a `--cluster-spec`, or "" for a file.
+
+    >>> fence_name("configmap:esker")
+    'esker-fence'
+    """
+    return f"{place.removeprefix(CONFIG_MAP)}-fence" if place.startswith(CONFIG_MAP) else ""
+
+
 class SpecSource:
     """Reads the spec that `--cluster-spec` names.
 
@@ -94,9 +110,14 @@ class SpecSource:
     - `_latest`: the version that was read last, or None if that has failed. It comes into force
       when it is read again, because a file may have been half written.
     - `addresses`: in Kubernetes, the current IP addresses of the members' host names.
+    - `fence`: the name in the fence, or "". The argument is the value from before a restart.
+    - `_latest_fence`: the name that was read last. A new one counts at once. A deletion counts only
+      once a request that came before it is in force, or old members would serve in between.
     """
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, fence: str | None = None) -> None:
+        self.fence = os.environ.get(FENCE_VARIABLE, "") if fence is None else fence
+        self._latest_fence = self.fence
         self.spec: Spec | None = None
         self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
@@ -125,7 +146,7 @@ class SpecSource:
 
     async def refresh(self) -> None:
         """Read the spec. If it is unreadable or invalid, log that and keep the one in force."""
-        before = self._latest
+        before, fence_before = self._latest, self._latest_fence
         try:
             document, self.addresses = await asyncio.to_thread(self._read)
             self._latest = parse_spec(document)
@@ -137,12 +158,32 @@ class SpecSource:
             )
         if self._latest and (self.spec is None or self._latest == before):
             self.spec = self._latest
+        if self._latest_fence or (self.current and not fence_before):
+            self.fence = self._latest_fence
         self._due_at = self._now() + POLL_SECONDS
 
+    async def write_fence(self, recovery: str) -> None:
+        """Put the name of a recovery in the fence. Raises OSError and ValueError."""
+
+        def write() -> None:
+            with ApiServer() as api:
+                api.apply_config_map(fence_name(self._place), {"recovery": recovery})
+
+        await asyncio.to_thread(write)
+        self.fence = self._latest_fence = recovery
+
     def _read(self) -> tuple[object, Mapping[str, str]]:
+        """Return the spec and the addresses. Set `_latest_fence`, even if one of those is missing.
+
+        The fence is read after the spec, so a request that was carried out is in one of them.
+        """
         if self._place.startswith(CONFIG_MAP):
             with ApiServer() as api:
                 data = api.config_map(self._place.removeprefix(CONFIG_MAP))
+                fence = api.config_map(fence_name(self._place)) or {}
+                self._latest_fence = fence.get("recovery", "")
+                if data is None:
+                    raise OSError("there is no such ConfigMap")
                 return data, api.pod_addresses(self._own_host.partition(".")[2])
         import yaml
 

@@ -1,4 +1,4 @@
-"""The two things that a member in a pod reads from the Kubernetes API, as its service account."""
+"""The calls that a member in a pod makes to the Kubernetes API, as its service account."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import http.client
 import json
 import os
 import ssl
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote, urlencode
@@ -38,13 +39,21 @@ class ApiServer:
     def __exit__(self, *_: object) -> None:
         self._connection.close()
 
-    def config_map(self, name: str) -> object:
-        """Return the data of a ConfigMap in the pod's namespace.
+    def config_map(self, name: str) -> dict[str, str] | None:
+        """Return the data of a ConfigMap in the pod's namespace, or None if there is none.
 
         A mounted ConfigMap would lag by a minute, and is not updated in a terminating pod.
         """
-        path = f"/api/v1/namespaces/{self._namespace}/configmaps/{quote(name)}"
-        return self._get(path).get("data", {})
+        try:
+            return dict(self._call("GET", self._path_of(name)).get("data", {}))
+        except FileNotFoundError:
+            return None
+
+    def apply_config_map(self, name: str, data: dict[str, str]) -> None:
+        """Create or update a ConfigMap. Unlike a POST, RBAC can limit this to one name."""
+        body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
+        path = f"{self._path_of(name)}?fieldManager=esker&force=true"
+        self._call("PATCH", path, json.dumps(body))
 
     def pod_addresses(self, domain: str) -> dict[str, str]:
         """Return what the cluster's DNS would say without its cache, by host name.
@@ -55,20 +64,25 @@ class ApiServer:
         path = f"/apis/discovery.k8s.io/v1/namespaces/{self._namespace}/endpointslices"
         return {
             f"{endpoint['hostname']}.{domain}": endpoint["addresses"][0]
-            for part in self._get(f"{path}?{urlencode(query)}")["items"]
+            for part in self._call("GET", f"{path}?{urlencode(query)}")["items"]
             for endpoint in part.get("endpoints") or ()
             if "hostname" in endpoint
         }
 
-    def _get(self, path: str) -> Any:
+    def _path_of(self, config_map: str) -> str:
+        return f"/api/v1/namespaces/{self._namespace}/configmaps/{quote(config_map)}"
+
+    def _call(self, method: str, path: str, patch: str | None = None) -> Any:
+        headers = {"Authorization": f"Bearer {self._token}"}
+        if patch:
+            headers["Content-Type"] = "application/apply-patch+yaml"
         try:
-            self._connection.request(
-                "GET", path, headers={"Authorization": f"Bearer {self._token}"}
-            )
+            self._connection.request(method, path, patch, headers)
             response = self._connection.getresponse()
             body = response.read()
         except http.client.HTTPException as error:
-            raise OSError(f"GET {path}: {error!r}") from error
-        if response.status != http.HTTPStatus.OK:
-            raise OSError(f"GET {path}: {response.status} {response.reason}")
+            raise OSError(f"{method} {path}: {error!r}") from error
+        if response.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
+            kind = FileNotFoundError if response.status == HTTPStatus.NOT_FOUND else OSError
+            raise kind(f"{method} {path}: {response.status} {response.reason}")
         return json.loads(body)

@@ -1,7 +1,7 @@
 """The files of a recovery that the cluster spec requests (`node.membership.by_spec`).
 
-    member/RECOVERIES    the requests that this member's cluster has carried out, and the origins
-                         that those have replaced, one per line, and a checksum
+    member/RECOVERIES    the requests that this member's cluster has carried out, the origins that
+                         those have replaced, and its fence, one per line, and a checksum
     recovering/          a restore, until it is complete and takes the place of the member's files
 
 A request is recorded once its result is built, so an earlier crash repeats the recovery. A crash
@@ -32,13 +32,18 @@ from esker.raft.wal.disk import Disk
 STAGING = "recovering"
 CONNECT_SECONDS = 5.0
 _REPLACED = "replaced "
+_FENCE = "fence "
 
 
 class Record(NamedTuple):
-    """The same request can be made in unrelated clusters. Only `replaced` shows descent."""
+    """The same request can be made in unrelated clusters. Only `replaced` shows descent.
+
+    `fence` is what the spec's fence said when the cluster was recovered or founded.
+    """
 
     requests: tuple[str, ...] = ()
     replaced: tuple[int, ...] = ()
+    fence: str = ""
 
 
 class Recoveries:
@@ -65,6 +70,8 @@ class Recoveries:
         if record == self.done and not self.is_damaged:
             return
         lines = [*record.requests, *(f"{_REPLACED}{origin:x}" for origin in record.replaced)]
+        if record.fence:
+            lines.append(f"{_FENCE}{record.fence}")
         temporary = f"{self._path}.new"
         remove_note(self._disk, temporary)
         write_note(self._disk, temporary, "\n".join([*lines, _checksum(lines)]))
@@ -75,8 +82,9 @@ class Recoveries:
 
 def _parse(lines: Sequence[str]) -> Record:
     return Record(
-        tuple(line for line in lines if not line.startswith(_REPLACED)),
+        tuple(line for line in lines if not line.startswith((_REPLACED, _FENCE))),
         tuple(int(line.split()[1], 16) for line in lines if line.startswith(_REPLACED)),
+        next((line.removeprefix(_FENCE) for line in lines if line.startswith(_FENCE)), ""),
     )
 
 

@@ -36,7 +36,7 @@ class Managed:
         self.path = cluster[0].directory.parent / "spec.yaml"
         for member in self.machines:
             del member.flags["initial-cluster"]
-            member.flags["cluster-spec"] = str(self.path)
+            member.flags.setdefault("cluster-spec", str(self.path))
         for member in self.machines[:size]:
             member.flags["initial-cluster"] = initial_cluster(self.machines[:size])
         self.specify(self.machines[:size])

@@ -66,6 +66,8 @@ class Pods:
         for variable in self._container["env"]:
             value = variable.get("value", name).replace("$(ETCD_NAME)", name)
             if reference := variable.get("valueFrom", {}).get("configMapKeyRef"):
+                if reference.get("optional"):
+                    continue
                 value = self._spec["data"][reference["key"]]
             options.append(f"--env={variable['name']}={value}")
         for mount in self._container["volumeMounts"]:

@@ -225,6 +225,30 @@ def test_quorum_is_lost(release: Release) -> None:
     assert "forced" not in release.shell("kubectl logs esker-1")
 
 
+def test_lost_pods_return_after_the_survivor_was_cleared(release: Release) -> None:
+    """They have their volumes, and the survivor is silent."""
+    wait, lost = release.kubeadm.wait_output, ("esker-0", "esker-2")
+    nodes = {node.name: node for node in release.kubeadm.nodes}
+    release.shell(f"kubectl cordon {' '.join(nodes)}; kubectl delete pod {' '.join(lost)}")
+    release.set("survivor=esker-1#2")
+    wait("kubectl exec esker-1 -- eskerctl put history recovered", "^OK$")
+    release.set("survivor=")
+
+    home = nodes[release.kubeadm.get("pod esker-1")["spec"]["nodeName"]]
+    survivor = home.run("pgrep --uid 2379 --full 'bin/esker( |$)'")
+    home.run(f"kill -STOP {survivor}")
+    try:
+        release.shell(f"kubectl uncordon {' '.join(nodes)}")
+        for pod in lost:
+            release.wait_log(pod, "ready to serve|delete configmap esker-fence")
+            assert "ready to serve" not in release.shell(f"kubectl logs {pod}")
+    finally:
+        home.run(f"kill -CONT {survivor}")
+    release.set("survivor=esker-1#2")
+    release.wait_members(3)
+    assert release.ctl("get history --print-value-only") == "recovered"
+
+
 def test_a_restore_to_a_time(release: Release) -> None:
     with release.load("a restore to a time") as load:
         release.ctl("put color right")

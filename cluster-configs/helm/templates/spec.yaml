@@ -59,7 +59,8 @@ metadata:
   name: {{ $name }}
   labels: {{- include "esker.labels" . | nindent 4 }}
 ---
-# A member reads the spec, and its peers' addresses, which DNS caches for too long.
+# A member reads the spec, and its peers' addresses, which DNS caches for too long. It creates the
+# fence itself, so that no upgrade, rollback or pruning removes it.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -67,6 +68,7 @@ metadata:
   labels: {{- include "esker.labels" . | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [get] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-fence], verbs: [get, create, patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1

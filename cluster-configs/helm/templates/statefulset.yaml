@@ -66,10 +66,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # For a start while the Kubernetes API is down.
+            # These two are for a start while the Kubernetes API is down.
             - name: ETCD_INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}, key: members }
+            - name: ESKER_FENCE
+              valueFrom:
+                configMapKeyRef: { name: {{ $name }}-fence, key: recovery, optional: true }
             {{- $own := printf "%s://$(ETCD_NAME).%s" $scheme $domain }}
             {{- $settings := dict
               "data-dir" "/var/lib/esker/data"

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.config.load import load
-from esker.node.membership.by_spec import decide_by_spec
+from esker.node.membership.by_spec import decide_by_spec, heed_fence
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
@@ -229,6 +229,16 @@ def test_a_restore_onto_empty_volumes_replaces_its_original(
 ) -> None:
     running = alone(cluster=5, origin=5, ancestor=ORIGIN, recoveries=[RESTORE.request])
     assert decide("n2", files("n2"), recovery, n1=running).reason is reason
+
+
+@pytest.mark.parametrize("kind", ["intact", "damaged", "empty"])
+def test_a_fenced_cluster_is_neither_run_nor_joined(kind: str) -> None:
+    own = files("n2", kind, fence="q")
+    old = replace(real_state("n3"), fence="q", has_leader=True)
+    decision = decide("n2", own, n3=old)
+    assert decision.action in (Action.OPEN, Action.REPLACE)
+    heeded = [heed_fence(fence, own, Heard(), decision) for fence in ("", "q", "r")]
+    assert heeded == [decision, decision, Decision(Action.WAIT, Reason.FENCED)]
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:

@@ -1,0 +1,307 @@
+"""The fence of a cluster spec in a ConfigMap, with a Kubernetes API that fails on demand.
+
+`tests/kubeadm/test_chart.py` has the real API, with the chart's role.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+import yaml
+
+from esker.node.config.load import load
+from esker.node.membership.spec import FENCE_VARIABLE, SpecSource
+from esker.node.net import kubernetes
+from esker.node.runtime.failpoint import EXIT_CODE
+from tests.cluster.certificates import Authority
+from tests.cluster.conftest import NewCluster
+from tests.cluster.harness import Member
+from tests.cluster.operating import restore, save, says, wait_whole
+from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
+
+pytestmark = pytest.mark.timeout(240)
+
+FENCED = "kubectl delete configmap esker-fence"
+MOVE_ACCOUNT = """
+from esker.node.net import kubernetes
+kubernetes.ACCOUNT = kubernetes.Path(__file__).parent
+"""
+"""A sitecustomize module."""
+
+
+class Api(ThreadingHTTPServer):
+    """Serves the file `spec` as the ConfigMap `esker`, and refuses `denied` methods and names."""
+
+    def __init__(self, authority: Authority) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        self.context.load_cert_chain(*authority.issue("api"))
+        self.spec = Path()
+        self.fence: Any = None
+        self.denied: set[str] = set()
+
+    def finish_request(self, request, client_address) -> None:
+        # The tests kill members in the middle of a request.
+        with suppress(OSError), self.context.wrap_socket(request, server_side=True) as secure:
+            super().finish_request(secure, client_address)
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: Api
+
+    def do_GET(self) -> None:
+        name = Path(urlsplit(self.path).path).name
+        found = {
+            "esker": {"data": yaml.safe_load(self.server.spec.read_text()) or {}},
+            "esker-fence": self.server.fence,
+            "endpointslices": {"items": []},
+        }[name]
+        body = json.dumps(found).encode()
+        self.send_response(
+            403 if {self.command, name} & self.server.denied else 200 if found else 404
+        )
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_PATCH(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        if self.command not in self.server.denied:
+            self.server.fence = json.loads(body)
+        self.do_GET()
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def api(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[Api]:
+    account = tmp_path_factory.mktemp("account")
+    authority = Authority(account)
+    (account / "ca.crt").symlink_to(authority.certificate)
+    (account / "namespace").write_text("default")
+    (account / "token").write_text("token")
+    (account / "sitecustomize.py").write_text(MOVE_ACCOUNT)
+    with Api(authority) as server:
+        monkeypatch.setattr(kubernetes, "ACCOUNT", account)
+        monkeypatch.setenv("PYTHONPATH", str(account), prepend=os.pathsep)
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+        monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_port))
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def managed(api: Api, new_cluster: NewCluster) -> Managed:
+    cluster = new_cluster(3, cluster_spec="configmap:esker")
+    api.spec = cluster[0].directory.parent / "spec.yaml"
+    return Managed(cluster, 3)
+
+
+@pytest.fixture
+def lost(managed: Managed) -> list[Member]:
+    """The members without which n1 was recovered. All are down, and the request is cleared."""
+    survivor, *others = managed.cluster
+    kill_together(*others)
+    managed.recover_alone(survivor)
+    survivor.client.put(b"history", b"recovered")
+    survivor.stop()
+    managed.specify()
+    return others
+
+
+def kill_together(*members: Member) -> None:
+    """Leave no time for an election, so that their logs stay equal."""
+    for member in members:
+        member.send_signal(signal.SIGSTOP)
+    for member in members:
+        member.kill()
+
+
+def assert_fenced(*members: Member) -> None:
+    for member in members:
+        says(member, FENCED)
+        assert member.connect().send("GET", "/readyz")[0] == 503
+
+
+def test_lost_members_wait_for_a_silent_survivor(managed: Managed, lost: list[Member]) -> None:
+    cluster = managed.cluster
+    for member in lost:
+        member.start()
+    assert_fenced(*lost)
+    cluster[0].start()
+    assert [member.wait_exit() for member in lost] == [1, 1]
+    managed.specify(survivor="n1")
+    wait_whole(cluster.start())
+    assert [value_of(member, b"history") for member in cluster] == [b"recovered"] * 3
+
+
+def test_without_the_api_the_kubelet_s_copy_counts(api: Api, lost: list[Member]) -> None:
+    api.denied = {"GET"}
+    for member in lost:
+        member.start(environment={FENCE_VARIABLE: api.fence["data"]["recovery"]})
+    assert_fenced(*lost)
+
+
+def test_running_members_stop_once_they_have_seen_the_fence(api: Api, lost: list[Member]) -> None:
+    """They have been behind a partition, which heals only in part, and for a moment."""
+    api.denied = {"GET"}
+    for member in lost:
+        member.start()
+    lost[0].wait_healthy()
+    lost[1].kill()
+    api.denied = {"endpointslices"}
+    says(lost[0], "was recovered without this member")
+    api.denied = {"GET"}
+    assert_fenced(lost[0])
+
+
+def test_a_recovery_is_abandoned_only_by_deleting_the_fence(
+    api: Api, managed: Managed, lost: list[Member]
+) -> None:
+    """Each of these requests could be the result of `helm rollback`."""
+    abandoned, survivor, _ = cluster = managed.cluster
+    managed.specify(survivor=survivor.name)
+    for member in lost:
+        member.start()
+    assert_fenced(survivor)
+    api.fence = None
+    says(survivor, "promoted a member")
+    survivor.client.put(b"history", b"live")
+
+    managed.specify(survivor=abandoned.name)
+    kill_together(*lost)
+    abandoned.start()
+    assert_fenced(abandoned)
+    managed.specify()
+    managed.lose(abandoned)
+    wait_whole(cluster.start())
+    assert value_of(abandoned, b"history") == b"live"
+
+
+def test_a_request_that_runs_again_fences_its_first_result(managed: Managed) -> None:
+    snapshot, (first, *others) = managed.restore(), managed.cluster
+    kill_together(first, *others)
+    managed.specify([first], restore=snapshot)
+    managed.lose(first)
+    first.wait_healthy()
+    first.client.put(b"history", b"live")
+    managed.specify([first, *others], restore=snapshot)
+    for member in others:
+        member.start()
+    assert_fenced(*others)
+    managed.lose(*others)
+    wait_whole(managed.cluster)
+    assert value_of(others[0], b"history") == b"live"
+
+
+def test_a_new_cluster_passes_the_fence(managed: Managed, lost: list[Member]) -> None:
+    """Volumes from before the recovery still do not."""
+    volume = lost[0].data_dir.rename(lost[0].directory / "volume")
+    managed.lose(*managed.cluster)
+    managed.cluster.wait_healthy()
+    lost[0].client.put(b"history", b"new")
+    managed.restart()
+    assert value_of(lost[1], b"history") == b"new"
+    kill_together(*managed.cluster)
+    lost[0].wipe()
+    volume.rename(lost[0].data_dir)
+    lost[0].start()
+    assert_fenced(lost[0])
+
+
+def test_a_new_cluster_is_not_taken_for_a_recovered_one(managed: Managed) -> None:
+    first, *others = managed.cluster
+    managed.restore()
+    first.client.put(b"history", b"real")
+    kill_together(first, *others)
+    managed.specify([first])
+    managed.lose(first)
+    first.wait_healthy()
+    first.allowed_exits.add(1)
+    managed.specify([first, *others])
+    for member in others:
+        member.start()
+    others[0].wait_healthy()
+    assert value_of(others[0], b"history") == b"real"
+
+
+@pytest.mark.parametrize("is_torn", [False, True], ids=["between two reads", "during a read"])
+async def test_a_deleted_fence_holds_until_the_request_before_it_is_in_force(
+    api: Api, tmp_path: Path, is_torn: bool
+) -> None:
+    api.spec = tmp_path / "spec.yaml"
+    api.spec.write_text("members: a=http://a:1")
+    source = SpecSource(load(["--cluster-spec=configmap:esker"], {}))
+    await source.write_fence("earlier")
+    await source.refresh()
+    api.fence = None
+    if is_torn:
+        await source.refresh()
+    api.spec.write_text("members: a=http://a:1\nsurvivor: a")
+    await source.refresh()
+    assert source.fence == "earlier"
+    await source.refresh()
+    assert source.spec and source.spec.recovery and not source.fence
+
+
+@pytest.mark.parametrize("cause", ["restored by hand", "damaged"])
+def test_a_lost_record(api: Api, managed: Managed, lost: list[Member], cause: str) -> None:
+    survivor = managed.cluster[0]
+    survivor.start()
+    survivor.wait_healthy()
+    snapshot = save(survivor)
+    survivor.stop()
+    if cause == "damaged":
+        (survivor.data_dir / "member/RECOVERIES").write_text("damaged")
+    else:
+        survivor.wipe()
+        restore(survivor, snapshot, survivor)
+    survivor.start()
+    assert "first give an empty volume to each" in says(survivor, FENCED)
+    managed.lose(*lost)
+    api.fence = None
+    wait_whole(managed.cluster)
+    assert value_of(lost[0], b"history") == b"recovered"
+
+
+@pytest.mark.parametrize("key", ["survivor", "restore"])
+def test_the_fence_is_written_first(api: Api, managed: Managed, key: str) -> None:
+    first, *others = cluster = managed.cluster
+    request = first.name if key == "survivor" else str(save(first))
+    kill_together(*cluster)
+    api.denied = {"PATCH"}
+    managed.specify(**{key: request})
+    for member in cluster:
+        member.start(failpoints="recovery.before_record=exit")
+    assert "403 Forbidden" in says(first, "must write the ConfigMap esker-fence")
+    api.denied = set()
+    assert first.wait_exit(60) == EXIT_CODE
+    managed.specify()
+    assert_fenced(*others)
+    managed.specify(**{key: request})
+    first.start()
+    if key == "survivor":
+        assert_fenced(first)
+        api.fence = None
+    wait_recovered(cluster, request)
+
+
+def test_a_failed_restore_fences_nobody(api: Api, managed: Managed) -> None:
+    managed.specify(restore="missing.db")
+    says(managed.cluster[0], "cannot restore")
+    managed.specify()
+    wait_whole(managed.cluster)
+    assert api.fence is None
