@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import ssl
 import threading
 from collections.abc import Iterator
@@ -125,7 +124,7 @@ def lost(managed: Managed) -> list[Member]:
 def kill_together(*members: Member) -> None:
     """Leave no time for an election, so that their logs stay equal."""
     for member in members:
-        member.send_signal(signal.SIGSTOP)
+        member.pause()
     for member in members:
         member.kill()
 
