@@ -113,7 +113,7 @@ class MemberProcess:
         Raises TimeoutExpired if it is still running after STOP_SECONDS.
         """
         self.send_signal(signal.SIGTERM)
-        return self.wait_exit()
+        return self.wait_exit(STOP_SECONDS)
 
     def kill(self) -> None:
         """Kill the member with SIGKILL, if it was ever started. Its data is kept."""

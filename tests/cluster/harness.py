@@ -143,7 +143,8 @@ class Member(testing.Member):
         if code is not None and code not in self.allowed_exits:
             self._unnoticed_exits.append(code)
 
-    def wait_exit(self, seconds: float = STOP_SECONDS) -> int:
+    def wait_exit(self, seconds: float = START_SECONDS + STOP_SECONDS) -> int:
+        """The default allows for a member that has only just been started."""
         self._is_awaited = True
         if self._client is not None:
             self._client.close()
