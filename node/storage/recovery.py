@@ -4,8 +4,9 @@
                          those have replaced, and its fence, one per line, and a checksum
     recovering/          a restore, until it is complete and takes the place of the member's files
 
-A request is recorded once its result is built, so an earlier crash repeats the recovery. A crash
-just after that can leave a restore without its WAL; the members then wait for a new request.
+A request is recorded once its result is built, so an earlier crash repeats the recovery. A survivor
+that has already written the fence first waits for the operator to delete it. A crash just after the
+record can leave a restore without its WAL; the members then wait for a new request.
 """
 
 from __future__ import annotations
