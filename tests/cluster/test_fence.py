@@ -221,6 +221,22 @@ def test_a_new_cluster_passes_the_fence(managed: Managed, lost: list[Member]) ->
     assert_fenced(lost[0])
 
 
+def test_a_new_cluster_yields_to_a_majority_of_old_volumes(managed: Managed) -> None:
+    """It may exist only because they were late. Both have the same IDs, but neither loses data."""
+    first, *others = managed.cluster
+    managed.start_over(*others)
+    for member in others:
+        member.start()
+    says(first, "waiting for another cluster to stop")
+    assert first.connect().send("GET", "/readyz")[0] == 503
+    others[0].wait_healthy()
+    assert value_of(others[0], b"history") == b"old"
+
+    kill_together(*others)
+    managed.recover_alone(first)
+    assert value_of(first, b"history") == b"new"
+
+
 def test_a_new_cluster_is_not_taken_for_a_recovered_one(managed: Managed) -> None:
     first, *others = managed.cluster
     managed.restore()
