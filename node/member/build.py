@@ -156,7 +156,7 @@ class Builder:
         state = description_of(replica, opened.identity, self.process, position)
         record = self.recoveries.done
         state.recoveries, state.replaced = list(record.requests), list(record.replaced)
-        state.fence = record.fence
+        state.fence, state.withdrawn = record.fence, list(record.withdrawn)
         if self._source and (spec := self._source.current):
             state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
         return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())

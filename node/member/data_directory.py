@@ -101,6 +101,7 @@ class DataDirectory:
         self._seams = seams
         self._builder = builder
         self._suspicion = memory.suspicion
+        self._withdrawn = memory.withdrawn
         self._had_files = memory.former is not None
         self._paths = Directories.of(config)
         self._damaged = DamagedFiles(seams.disk, self._paths)
@@ -131,7 +132,7 @@ class DataDirectory:
         state = msgspec.structs.replace(
             found.state, recoveries=list(record.requests), replaced=list(record.replaced)
         )
-        state.fence = record.fence
+        state.fence, state.withdrawn = record.fence, sorted({*record.withdrawn, *self._withdrawn})
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
@@ -329,10 +330,13 @@ class DataDirectory:
         self._seams.hit("recovery.before_record")
         self.record(record)
 
-    def end_recovery(self) -> None:
-        """Delete what is left of a restore, finished or not, and a record that is damaged."""
+    def end_recovery(self, withdrawn: tuple[str, ...]) -> None:
+        """Delete what is left of a restore, finished or not, and a record that is damaged. Record
+        the `withdrawn` restores.
+        """
         self._staged.discard()
-        self._recoveries.write(self._recoveries.done)
+        if withdrawn or self._recoveries.is_damaged:
+            self.record(self._recoveries.done._replace(withdrawn=withdrawn))
 
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:
         """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""

@@ -28,7 +28,13 @@ from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory, Restart, Shutdown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.advice import Advice, advise, finding_of
-from esker.node.membership.by_spec import decide_by_spec, heed_fence, recovery_name
+from esker.node.membership.by_spec import (
+    decide_by_spec,
+    heed_fence,
+    newly_withdrawn,
+    recovery_name,
+    withdrawn_restores,
+)
 from esker.node.membership.decision import Action, Decision, Reason, decide
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.peers import Description
@@ -160,8 +166,9 @@ class _Lifecycle:
             decision, heard = await self._wait()
         if decision.action is Action.EXIT:
             raise await self._exit(files.found, decision, heard)
+        withdrawn = withdrawn_restores(files.found, heard)
         if self._source is not None:
-            files.end_recovery()
+            files.end_recovery(withdrawn)
         if decision.action is Action.OPEN:
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
@@ -171,10 +178,10 @@ class _Lifecycle:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
             if fence := self._fence():
-                files.record(Record(fence=fence))
+                files.record(Record(fence=fence, withdrawn=withdrawn))
             loaded = await files.create(None, decision.floor)
         else:
-            loaded = await files.create(self._prepare_join(decision), decision.floor)
+            loaded = await files.create(self._prepare_join(decision, withdrawn), decision.floor)
         return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._alert)
 
     def _decide(self, heard: Heard) -> Decision:
@@ -233,7 +240,9 @@ class _Lifecycle:
         if self._source is not None:
             await self._source.poll()
             if self._source.spec != self._spec:
-                raise Restart("the cluster spec has changed", self._memory)
+                withdrawn = self._memory.withdrawn + newly_withdrawn(self._spec, self._source.spec)
+                memory = msgspec.structs.replace(self._memory, withdrawn=withdrawn)
+                raise Restart("the cluster spec has changed", memory)
 
     async def _is_confirmed(self) -> bool:
         """Whether the spec and the fence are unchanged. The request may have been withdrawn."""
@@ -304,13 +313,13 @@ class _Lifecycle:
         old, new = self._first_cluster, founding.cluster
         return old is not None and (new is None or old.origin not in (0, new.state.origin))
 
-    def _prepare_join(self, decision: Decision) -> MemberIdentity:
+    def _prepare_join(self, decision: Decision, withdrawn: tuple[str, ...]) -> MemberIdentity:
         assert decision.cluster is not None
         files, own = self._files, identity_in(decision)
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
         state = decision.cluster.state
-        files.record(Record(tuple(state.recoveries), tuple(state.replaced), state.fence))
+        files.record(Record(tuple(state.recoveries), tuple(state.replaced), state.fence, withdrawn))
         log.info(
             "joining", extra={"cluster": f"{own.cluster_id:x}", "member": f"{own.member_id:x}"}
         )
@@ -436,4 +445,5 @@ def _record_after(decision: Decision, directory: Directory, heard: Heard, fence:
     replaced: set[int] = set()
     for state in (directory.state, *stopped):
         replaced |= {state.origin, *state.replaced}
-    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})), fence)
+    withdrawn = withdrawn_restores(directory, heard)
+    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})), fence, withdrawn)

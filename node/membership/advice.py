@@ -180,7 +180,7 @@ _ADVICE = {
         " configmap {fence}` shows. Start the recovered members, and remove any other request from"
         " the cluster spec. If they serve the right data and this member still waits, give it an"
         " empty volume. Only if their data is gone for good, or that recovery never finished,"
-        " {force}, and then run `kubectl delete configmap {fence}`",
+        " {force}, and follow its log",
         "the recovered members",
     ),
     Reason.SUPERSEDED: Advice(
@@ -199,7 +199,7 @@ _ADVICE = {
         "{data_dir} was restored by hand, or its record of recoveries is damaged. So this member"
         " cannot tell an old request from a new one, and serves that directory only once it has"
         " read a cluster spec without any. Remove the request. If you do want the recovery, make"
-        " it again then",
+        " it again then, with a new number such as #2 at its end",
         "a cluster spec without a request for a recovery",
     ),
     Reason.NOT_STOPPED: Advice(
@@ -208,6 +208,13 @@ _ADVICE = {
         " survivor, unlike a restore, goes ahead without those that are down for"
         f" {SILENCE_SECONDS:g} s. " + _WITHDRAW,
         "the other members to stop",
+    ),
+    Reason.WITHDRAWN: Advice(
+        "This request ({request}) was withdrawn earlier, and a rollback may have brought it back."
+        " To keep the data as it is, remove it from the cluster spec (with Helm: --set"
+        " restore.to=). To restore, and discard all later writes, give it a new number such as #2"
+        " at its end",
+        "a restore to be removed or renewed",
     ),
     Reason.WRONG_SURVIVOR: Advice(
         "This member is named as the survivor, but {peer_names} has more recent data. Name that one"
@@ -227,7 +234,8 @@ _ADVICE = {
         " than {data_dir}, and either may be the more recent. To keep that one, give this member"
         " an empty volume. To keep this one, first see to it that the spec names {name} as the"
         " survivor, in place of any other request, and then give {peer_names} an empty volume."
-        " Copy the data before you empty a volume",
+        " If {name} was the survivor of an earlier recovery, add a new number, as in {name}#2."
+        " Copy the data before you empty a volume, and follow this log afterwards",
         "a choice between two histories",
     ),
     Reason.NO_SURVIVOR: Advice(

@@ -8,6 +8,9 @@ A member records a recovery when it carries it out, or joins a cluster that has 
 makes a request happen once. The files of another cluster are given up only for a cluster that has
 recorded a request. If they may have writes of their own, the spec must still have that request, and
 that cluster must have replaced theirs.
+
+A restore that was withdrawn is recorded too, and refused from then on. A rollback of the spec would
+otherwise discard all writes since. A survivor needs no such rule, as it must have the latest data.
 """
 
 from __future__ import annotations
@@ -71,6 +74,20 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
         if decision.action is Action.OPEN and _would_compete(flags, directory, heard, cluster):
             return Decision(Action.EXIT, Reason.SUPERSEDED, cluster)
     return decision
+
+
+def newly_withdrawn(old: Spec | None, new: Spec | None) -> tuple[str, ...]:
+    """The request for a restore, if any, that `old` has and `new` lacks."""
+    before, after = (spec.recovery if spec else None for spec in (old, new))
+    if before is None or not before.snapshot or (after and after.request == before.request):
+        return ()
+    return (before.request,)
+
+
+def withdrawn_restores(directory: Directory, heard: Heard) -> tuple[str, ...]:
+    """Those that any member knows of. One is enough, because a restore must hear from all."""
+    states = (directory.state, *(report.state for report in heard.reports))
+    return tuple(sorted({request for state in states for request in state.withdrawn}))
 
 
 def recovery_name(recovery: Recovery, heard: Heard) -> str:
@@ -188,6 +205,8 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
 
     if recovery.by != flags.name:
         return decision(Action.WAIT, Reason.RECOVERING)
+    if recovery.request in withdrawn_restores(directory, heard):
+        return decision(Action.WAIT, Reason.WITHDRAWN)
     if missing := [name for name in peers if not has_stopped(name)]:
         return decision(Action.WAIT, Reason.NOT_STOPPED, *missing)
     if recovery.snapshot:

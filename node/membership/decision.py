@@ -113,6 +113,7 @@ class Reason(Enum):
     UNIDENTIFIED = "unidentified"
     UNKNOWN_PEER = "unknown-peer"
     UNRECORDED = "unrecorded"
+    WITHDRAWN = "withdrawn"
     WRONG_SURVIVOR = "wrong-survivor"
 
 

@@ -52,6 +52,7 @@ class Description(msgspec.Struct):
     - `recoveries`: the requests of the cluster spec that its cluster has carried out.
     - `replaced`: the origins of the clusters that those recoveries have replaced.
     - `fence`: what the spec's fence said when its cluster was recovered or founded.
+    - `withdrawn`: the requests for a restore that must no longer be carried out.
     - `has_diverged`: its log conflicts with its cluster's, so it would stay down but for a request.
     - `awaits`: the request for which it has stopped.
     - `unlisted`: the IDs of the members that its cluster spec does not list.
@@ -91,6 +92,7 @@ class Description(msgspec.Struct):
     replaced: list[int] = []
     has_diverged: bool = False
     fence: str = ""
+    withdrawn: list[str] = []
 
     @property
     def urls(self) -> frozenset[str]:

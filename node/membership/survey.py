@@ -49,7 +49,7 @@ def announcement(
     answer.process, answer.position, answer.etcd = heard.process, files.position, files.etcd
     answer.recoveries, answer.revision = files.recoveries, files.revision
     answer.ancestor, answer.replaced = files.ancestor, files.replaced
-    answer.has_diverged = files.has_diverged
+    answer.has_diverged, answer.withdrawn = files.has_diverged, files.withdrawn
     is_intact = directory.condition in (Condition.INTACT, Condition.RESTORED)
     answer.is_damaged = not directory.is_empty and (
         not is_intact or decision.action is Action.REPLACE

@@ -1,7 +1,8 @@
 """The files of a recovery that the cluster spec requests (`node.membership.by_spec`).
 
     member/RECOVERIES    the requests that this member's cluster has carried out, the origins that
-                         those have replaced, and its fence, one per line, and a checksum
+                         those have replaced, its fence and the withdrawn restores, one per line,
+                         and a checksum
     recovering/          a restore, until it is complete and takes the place of the member's files
 
 A request is recorded once its result is built, so an earlier crash repeats the recovery. A survivor
@@ -34,17 +35,20 @@ STAGING = "recovering"
 CONNECT_SECONDS = 5.0
 _REPLACED = "replaced "
 _FENCE = "fence "
+_WITHDRAWN = "withdrawn "
 
 
 class Record(NamedTuple):
     """The same request can be made in unrelated clusters. Only `replaced` shows descent.
 
-    `fence` is what the spec's fence said when the cluster was recovered or founded.
+    `fence` is what the spec's fence said when the cluster was recovered or founded. `withdrawn`
+    has the requests for a restore that left the spec while a member was waiting.
     """
 
     requests: tuple[str, ...] = ()
     replaced: tuple[int, ...] = ()
     fence: str = ""
+    withdrawn: tuple[str, ...] = ()
 
 
 class Recoveries:
@@ -73,6 +77,7 @@ class Recoveries:
         lines = [*record.requests, *(f"{_REPLACED}{origin:x}" for origin in record.replaced)]
         if record.fence:
             lines.append(f"{_FENCE}{record.fence}")
+        lines += [f"{_WITHDRAWN}{request}" for request in record.withdrawn]
         temporary = f"{self._path}.new"
         remove_note(self._disk, temporary)
         write_note(self._disk, temporary, "\n".join([*lines, _checksum(lines)]))
@@ -83,9 +88,10 @@ class Recoveries:
 
 def _parse(lines: Sequence[str]) -> Record:
     return Record(
-        tuple(line for line in lines if not line.startswith((_REPLACED, _FENCE))),
+        tuple(line for line in lines if not line.startswith((_REPLACED, _FENCE, _WITHDRAWN))),
         tuple(int(line.split()[1], 16) for line in lines if line.startswith(_REPLACED)),
         next((line.removeprefix(_FENCE) for line in lines if line.startswith(_FENCE)), ""),
+        tuple(line.removeprefix(_WITHDRAWN) for line in lines if line.startswith(_WITHDRAWN)),
     )
 
 

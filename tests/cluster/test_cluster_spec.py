@@ -748,6 +748,38 @@ def test_a_lost_record_does_not_repeat_a_restore(manage, cause: str, is_readable
     assert value_of(member, b"color") == b"later"
 
 
+@pytest.mark.parametrize("instead", [{}, {"survivor": "n1"}], ids=["cleared", "replaced"])
+def test_a_rollback_does_not_revive_a_withdrawn_restore(manage, instead: dict[str, str]) -> None:
+    """Only n1 sees the request. It loses its volume later, so another must have heard of it."""
+    managed = manage(3)
+    first, *others = cluster = managed.cluster
+    snapshot = save(first)
+    for member in others:
+        member.kill()
+    managed.specify(restore=snapshot)
+    says(first, "waiting for the other members to stop")
+    managed.specify(**instead)
+    if instead:
+        first.wait_healthy()
+    for member in others:
+        member.start()
+    wait_whole(cluster)
+    first.client.put(b"history", b"live")
+    for member in (others[0], first):
+        managed.lose(member)
+        wait_whole(cluster)
+    managed.restart()
+
+    managed.specify(restore=snapshot)
+    says(first, "was withdrawn earlier")
+    managed.specify()
+    wait_whole(cluster)
+    assert value_of(first, b"history") == b"live"
+    managed.specify(restore=f"{snapshot}#2")
+    wait_recovered(cluster, f"{snapshot}#2")
+    assert value_of(first, b"history") is None
+
+
 def test_a_failed_restore_changes_nothing(manage) -> None:
     managed = manage(3)
     first = managed.cluster[0]

@@ -31,7 +31,7 @@ from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
 
 pytestmark = pytest.mark.timeout(240)
 
-FENCED = "kubectl delete configmap esker-fence"
+FENCED = "configmap esker-fence"
 MOVE_ACCOUNT = """
 from esker.node.net import kubernetes
 kubernetes.ACCOUNT = kubernetes.Path(__file__).parent
@@ -190,6 +190,29 @@ def test_a_recovery_is_abandoned_only_by_deleting_the_fence(
     assert value_of(abandoned, b"history") == b"live"
 
 
+def test_only_a_new_survivor_advises_deleting_the_fence(api: Api, managed: Managed) -> None:
+    """A request that is on record writes no new fence, so the abandoned data could return."""
+    abandoned, survivor, third = cluster = managed.cluster
+    managed.recover_alone(survivor)
+    abandoned.start()
+    third.start()
+    wait_whole(cluster)
+    cluster.wait_same_history()
+    kill_together(survivor, third)
+    managed.recover_alone(abandoned)
+    abandoned.stop()
+
+    managed.specify(survivor="n2")
+    survivor.start()
+    advice = says(survivor, "waiting for the recovered members")
+    assert "NAME#2" in advice and "kubectl delete" not in advice
+    managed.specify(survivor="n2#2")
+    says(survivor, "kubectl delete configmap esker-fence")
+    api.fence = None
+    survivor.wait_healthy()
+    assert api.fence["data"]["recovery"].startswith("survivor: n2#2")
+
+
 def test_a_request_that_runs_again_fences_its_first_result(managed: Managed) -> None:
     snapshot, (first, *others) = managed.restore(), managed.cluster
     kill_together(first, *others)
@@ -234,6 +257,32 @@ def test_a_new_cluster_yields_to_a_majority_of_old_volumes(managed: Managed) -> 
 
     kill_together(*others)
     managed.recover_alone(first)
+    assert value_of(first, b"history") == b"new"
+
+
+def test_a_new_cluster_keeps_its_writes_if_the_old_one_serves_meanwhile(managed: Managed) -> None:
+    """The spec shrinks to an empty member and grows again, and the old ones cannot reach it."""
+    first, *others = managed.cluster
+    kill_together(first, *others)
+    managed.specify([first])
+    managed.lose(first)
+    first.wait_healthy()
+    first.client.put(b"history", b"new")
+    first.pause()
+    managed.specify([first, *others])
+    for member in others:
+        member.start()
+    others[0].wait_healthy()
+    others[0].client.put(b"history", b"old")
+    first.resume()
+    assert first.wait_exit() == 1
+    assert value_of(others[0], b"history") == b"old"
+
+    kill_together(*others)
+    managed.specify(survivor=first.name)
+    first.start()
+    says(first, "forced a new one-member cluster")
+    first.wait_healthy()
     assert value_of(first, b"history") == b"new"
 
 
@@ -311,6 +360,9 @@ def test_the_fence_is_written_first(api: Api, managed: Managed, key: str) -> Non
     if key == "survivor":
         assert_fenced(first)
         api.fence = None
+    else:
+        says(first, "was withdrawn earlier")
+        managed.specify(restore=f"{request}#2")
     wait_recovered(cluster, request)
 
 
