@@ -128,10 +128,11 @@ install_system_tools() {
 }
 
 # This MinIO release is stricter about checksums than later ones.
+install_minio() { conda minio 'minio-server=2024.12.*'; }
+
 install_compat_tools() {
     install_etcd && install_kube_apiserver && conda weed seaweedfs && conda vault vault &&
-        conda minio 'minio-server=2024.12.*' &&
-        debian haproxy haproxy && debian caddy caddy &&
+        install_minio && debian haproxy haproxy && debian caddy caddy &&
         debian go golang-go && debian patroni patroni python3-etcd || return
     can_install || return 0
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || apt_install golang-etcd-server-dev ||
@@ -150,5 +151,5 @@ install_deploy_tools() {
 install_kubeadm_tools() {
     conda kubeadm 'kubernetes-server>=1.31,<1.35' && conda kubectl kubernetes-client &&
         conda helm kubernetes-helm && conda coredns coredns && debian debootstrap debootstrap &&
-        debian ip iproute2 && debian openssl openssl
+        debian ip iproute2 && debian openssl openssl && install_minio
 }

@@ -9,7 +9,6 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from io import BytesIO
 from pathlib import Path
 
@@ -22,13 +21,13 @@ from esker.backup.keeper import delete_expired
 from tests.cluster.backups import BackupProcess, keys_in, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
-from tests.cluster.harness import free_port, serving, wait_until
+from tests.cluster.harness import free_port, wait_until
+from tests.cluster.s3 import KEY_ID, SECRET, serving_minio, serving_s3
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 boto3 = pytest.importorskip("boto3")
 
 URL = "s3://backups/cluster/one"
-KEY_ID, SECRET = "backup", "very-secret"
 
 
 @pytest.fixture
@@ -47,29 +46,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[subproce
     command = ["weed", "server", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0", "-dir=."]
     command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.volumeSizeLimitMB=64"]
     command += ["-volume.max=30", *(f"-{name}={port}" for name, port in ports.items())]
-    with serving_s3(command, ports["s3.port"], tmp_path, monkeypatch) as process:
-        yield process
-
-
-@contextmanager
-def serving_s3(
-    command: list[str], port: int, directory: Path, monkeypatch: pytest.MonkeyPatch, **bucket: bool
-) -> Iterator[subprocess.Popen[bytes]]:
-    monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{port}")
-    monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
-    monkeypatch.setattr(boto3, "DEFAULT_SESSION", None)  # It caches credentials.
-
-    def created() -> bool:
-        try:
-            boto3.client("s3").create_bucket(Bucket="backups", **bucket)
-        except Exception as error:  # The server is still starting.
-            print(error)
-            return False
-        return True
-
-    with serving(command, directory) as process:
-        wait_until("the S3 server", created, 120)
+    with serving_s3(command, f"127.0.0.1:{ports['s3.port']}", tmp_path, monkeypatch) as process:
         yield process
 
 
@@ -113,14 +90,8 @@ def test_backup_and_restore(
 @pytest.mark.parametrize("locked", [False, True], ids=["plain", "object lock"])
 def test_minio(locked: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """MinIO of December 2024 rejects a bulk delete without Content-MD5."""
-    if not shutil.which("minio"):
-        pytest.skip("MinIO is not installed")
-    settings = {"ROOT_USER": KEY_ID, "ROOT_PASSWORD": SECRET, "BROWSER": "off", "UPDATE": "off"}
-    for name, value in settings.items():
-        monkeypatch.setenv(f"MINIO_{name}", value)
-    port = free_port()
-    command = ["minio", "server", f"--address=127.0.0.1:{port}", "--certs-dir=certs", "data"]
-    with serving_s3(command, port, tmp_path, monkeypatch, ObjectLockEnabledForBucket=locked):
+    address = f"127.0.0.1:{free_port()}"
+    with serving_minio(address, tmp_path, monkeypatch, ObjectLockEnabledForBucket=locked):
         if locked:
             rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
             configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}

@@ -26,6 +26,8 @@ from tests.kubeadm import images
 
 SERVICES, PODS = "10.96.0.0/16", "10.244.0.0/16"
 ENDPOINT = "10.88.0.1:6443"
+BRIDGE = "10.88.0.254"
+"""The address at which nodes and pods reach the test's own servers."""
 WAIT_SECONDS = 300
 TOKEN, CERTIFICATE_KEY = "abcdef.0123456789abcdef", "ab" * 32
 CAPABILITIES = ("SYS_ADMIN", "NET_ADMIN", "SYS_PTRACE", "DAC_READ_SEARCH", "SYS_NICE")
@@ -93,9 +95,10 @@ class Node:
         pid = output("docker", "inspect", "--format={{.State.Pid}}", self.container)
         ip(f"link add {self.name} type veth peer name eth0 netns {pid}")
         ip(f"link set {self.name} master nodes up")
+        ip(f"route add 10.244.{self.number}.0/24 via {self.address}")
         routes = [f"10.244.{n}.0/24 via 10.88.0.{n}" for n in (1, 2, 3) if n != self.number]
         self.run(f"ip address add {self.address}/24 dev eth0; ip link set eth0 up")
-        for route in ("default via 10.88.0.254", *routes):
+        for route in (f"default via {BRIDGE}", *routes):
             self.run(f"ip route add {route}")
         self.run("ctr --connect-timeout 60s --namespace k8s.io images import /images.tar")
 
@@ -185,7 +188,7 @@ class Kubeadm:
             stack.enter_context(entered(self._namespace))
             ip("link set lo up")
             ip("link add nodes up type bridge")
-            ip("address add 10.88.0.254/24 dev nodes")
+            ip(f"address add {BRIDGE}/24 dev nodes")
             ip(f"route add {SERVICES} via {self.nodes[0].address}")
             for node in self.nodes:
                 stack.callback(output, "docker", "rm", "--force", "--volumes", node.container)

@@ -7,6 +7,7 @@ with TLS and a `helm` function that does what Argo CD would.
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -14,12 +15,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.kubeadm.cluster import Kubeadm, documented, esker_as_etcd
+from tests.cluster.s3 import client_environment, serving_minio
+from tests.kubeadm.cluster import BRIDGE, Kubeadm, documented, esker_as_etcd
 from tests.kubeadm.load import Keys
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.xdist_group("kubeadm")]
 
 VOLUMES_PER_NODE = 20
+ALL_NODES = "--selector=kubernetes.io/hostname"
 BACKUP = "kubectl exec esker-backup-0 -- eskerctl backup"
 # Five members must fit on three nodes.
 INSTALL = "--set antiAffinity.required=false,resources.requests.cpu=100m"
@@ -98,8 +101,40 @@ class Release:
         script = "kubectl exec esker-0 -- eskerctl endpoint health --cluster && echo all"
         self.kubeadm.wait_output(script, "all$")
 
-    def wait_backed_up(self) -> None:
-        self.kubeadm.wait_output(f"{BACKUP} verify /var/lib/esker/backup", "cluster: ok")
+    def wait_backed_up(self, destination: str = "/var/lib/esker/backup") -> None:
+        self.kubeadm.wait_output(f"{BACKUP} verify {destination}", "cluster: ok")
+
+    def delete_old_history(self, destination: str = "/var/lib/esker/backup") -> None:
+        """Follow the backup's advice after a restore."""
+        verify = f"{BACKUP} verify {destination}"
+        self.kubeadm.wait_output(verify, "backup delete")
+        report = self.shell(f"{verify} 2>&1 || true")
+        advice = report.split("`eskerctl backup ")[-1].partition("`")[0]
+        self.kubeadm.wait_output(f"{BACKUP} {advice} --yes", "Deleted")
+
+    def wait_fenced(self, *pods: str) -> None:
+        for pod in pods:
+            self.wait_log(pod, "ready to serve|describe configmap esker-fence")
+            assert "ready to serve" not in self.shell(f"kubectl logs {pod}")
+
+    def recover_alone(self, request: str) -> None:
+        """Recover esker-1, and write to it. The other pods stay away until `uncordon`."""
+        self.shell(f"kubectl cordon {ALL_NODES}; kubectl delete pod esker-0 esker-2")
+        self.set(f"survivor={request}")
+        self.kubeadm.wait_output("kubectl exec esker-1 -- eskerctl put history recovered", "^OK$")
+        self.set("survivor=")
+
+    def uncordon(self) -> None:
+        self.shell(f"kubectl uncordon {ALL_NODES}")
+
+    def uninstall(self) -> None:
+        """Delete the release and its volumes."""
+        if self.is_applied:
+            render = "helm template esker cluster-configs/helm $(cat values)"
+            self.kubeadm.shell(f"{render} | kubectl delete --filename=-")
+        else:
+            self.kubeadm.shell("helm uninstall esker")
+        self.kubeadm.shell("kubectl delete pods,pvc --all")
 
     def lose_volumes(self, *pods: str) -> None:
         claims = " ".join(f"data-{pod}" for pod in pods)
@@ -119,12 +154,12 @@ def installed(request: pytest.FixtureRequest, kubeadm: Kubeadm) -> Iterator[Rele
     release = Release(kubeadm, is_applied=request.param == "apply")
     if release.is_applied:
         release.follow("openssl")
-    printed = release.follow("helm install")
+    printed = release.follow("rollout status")
     assert release.is_applied or "Clients connect to http://esker.default.svc:2379" in printed
-    release.follow("backup.enabled=true")
+    release.follow("--set backup.enabled=true")
     yield release
-    if not release.is_applied:
-        kubeadm.shell("helm uninstall esker; kubectl delete pvc --all")
+    release.uninstall()
+    kubeadm.shell("kubectl delete secrets --all")
 
 
 @pytest.fixture
@@ -227,21 +262,14 @@ def test_quorum_is_lost(release: Release) -> None:
 
 def test_lost_pods_return_after_the_survivor_was_cleared(release: Release) -> None:
     """They have their volumes, and the survivor is silent."""
-    wait, lost = release.kubeadm.wait_output, ("esker-0", "esker-2")
+    release.recover_alone("esker-1#2")
     nodes = {node.name: node for node in release.kubeadm.nodes}
-    release.shell(f"kubectl cordon {' '.join(nodes)}; kubectl delete pod {' '.join(lost)}")
-    release.set("survivor=esker-1#2")
-    wait("kubectl exec esker-1 -- eskerctl put history recovered", "^OK$")
-    release.set("survivor=")
-
     home = nodes[release.kubeadm.get("pod esker-1")["spec"]["nodeName"]]
     survivor = home.run("pgrep --uid 2379 --full 'bin/esker( |$)'")
     home.run(f"kill -STOP {survivor}")
     try:
-        release.shell(f"kubectl uncordon {' '.join(nodes)}")
-        for pod in lost:
-            release.wait_log(pod, "ready to serve|delete configmap esker-fence")
-            assert "ready to serve" not in release.shell(f"kubectl logs {pod}")
+        release.uncordon()
+        release.wait_fenced("esker-0", "esker-2")
     finally:
         home.run(f"kill -CONT {survivor}")
     release.set("survivor=esker-1#2")
@@ -261,7 +289,7 @@ def test_a_restore_to_a_time(release: Release) -> None:
         # The backup ships once a second.
         load.may_be_lost = lambda number: point - 3 < load.acknowledged[number] < restored
         moment = datetime.fromtimestamp(point, UTC).isoformat()
-        release.follow("restore.to=latest", f"restore.to={moment}")
+        release.follow("--set restore.to=latest", f"--set restore.to={moment}")
         release.wait_log("esker-0", "restoring a snapshot")
         restored = time.time()
         load.time(lambda: release.wait_members(3))
@@ -271,13 +299,7 @@ def test_a_restore_to_a_time(release: Release) -> None:
     assert "restoring" not in release.shell("kubectl logs esker-0")
     assert load.lists == 1
 
-    # The advice is to delete the history that was left behind.
-    verify = f"{BACKUP} verify /var/lib/esker/backup"
-    release.kubeadm.wait_output(verify, "backup delete")
-    advice = (
-        release.shell(f"{verify} 2>&1 || true").split("`eskerctl backup ")[-1].partition("`")[0]
-    )
-    release.kubeadm.wait_output(f"{BACKUP} {advice} --yes", "Deleted")
+    release.delete_old_history()
     release.set("restore.to=")
     release.wait_backed_up()
 
@@ -291,8 +313,74 @@ def test_a_restore_after_all_volumes_are_lost(release: Release) -> None:
     release.ctl("put color new")
     release.kubeadm.wait_output(f"{BACKUP} list /var/lib/esker/backup", "gone backwards")
 
-    release.follow("restore.to=latest")
+    release.follow("--set restore.to=latest")
     release.wait_log("esker-0", f"--generation {spans[-1]['generation']}")
     release.set(f"restore.generation={spans[-1]['generation']}")
     release.kubeadm.wait_output("kubectl exec esker-0 -- eskerctl get color", "saved")
     release.wait_members(3)
+
+
+def test_a_rollback_to_a_withdrawn_restore(release: Release) -> None:
+    """The revision does not exist, so the operator gives up."""
+    request = "restore.to=999999999999,restore.generation="
+    release.set(request)
+    release.wait_log("esker-0", r"(?s)to=999999999999.*cannot restore")
+    release.set("restore.to=")
+    release.wait_members(3)
+    release.ctl("put color live")
+    if release.is_applied:
+        release.set(request)
+    else:
+        release.shell("helm rollback esker")
+    release.wait_log("esker-0", "was withdrawn earlier")
+    release.set("restore.to=")
+    release.wait_members(3)
+    assert release.ctl("get color --print-value-only") == "live"
+
+
+def test_a_recovery_is_abandoned(release: Release) -> None:
+    """The survivor's volume is lost before the others have rejoined."""
+    release.ctl("put history old")
+    release.recover_alone("esker-1#3")
+    release.lose_volumes("esker-1")
+    # Until the next upgrade, the pods have only the kubelet's copy of the fence.
+    release.shell("kubectl delete rolebinding esker")
+    release.uncordon()
+    release.wait_fenced("esker-0", "esker-2")
+    release.wait_log("esker-0", "403")
+
+    release.set("survivor=esker-0")
+    release.wait_log("esker-0", "is named as the survivor")
+    if better := re.search(r"(\S+) has more recent data", release.shell("kubectl logs esker-0")):
+        release.set(f"survivor={better[1]}")
+    release.wait_log(better[1] if better else "esker-0", "kubectl delete configmap esker-fence")
+    release.shell("kubectl delete configmap esker-fence")
+    release.wait_members(3)
+    assert release.ctl("get history --print-value-only") == "old"
+    assert release.kubeadm.get("configmap esker-fence")["data"]["recovery"]
+    release.set("survivor=")
+
+
+def test_a_cluster_is_rebuilt_from_s3(
+    release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This must be the last test, because the backup stays in a bucket that is gone afterwards."""
+    address, bucket = f"{BRIDGE}:9000", "s3://backups/esker"
+    lines = (f"{name}={value}\n" for name, value in client_environment(address).items())
+    (release.kubeadm.directory / "s3.env").write_text("".join(lines))
+    with serving_minio(address, tmp_path, monkeypatch):
+        release.follow("s3.env")
+        release.wait_backed_up(bucket)
+        release.ctl("put after the-snapshot")
+        release.wait_backed_up(bucket)
+        before = release.ctl("get '' --prefix")
+        release.uninstall()
+        release.shell("kubectl delete configmap esker-fence --ignore-not-found")
+
+        release.follow(",restore.to=latest")
+        release.wait_members(3)
+        assert release.ctl("get '' --prefix") == before
+        release.ctl("put after the-restore")
+        release.delete_old_history(bucket)
+        release.wait_backed_up(bucket)
+        release.shell(f"{BACKUP} verify {bucket}")
