@@ -12,6 +12,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+import msgspec
+
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.apply.applier import restored_applier
@@ -29,7 +31,7 @@ from esker.node.member.waiting import Waiting
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.lookout import Lookout
-from esker.node.membership.peers import Peers, description_of
+from esker.node.membership.peers import Description, Peers, description_of
 from esker.node.membership.publish import publish
 from esker.node.membership.repair import Repairs
 from esker.node.membership.scaling import Scaling
@@ -54,7 +56,7 @@ from esker.node.storage.bootstrap import (
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.divergence import lost_writes_message, record_divergence
-from esker.node.storage.recovery import Recoveries
+from esker.node.storage.recovery import Recoveries, SeenRestores
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
 from esker.raft.core.types import Position
@@ -122,6 +124,7 @@ class Builder:
         self._tls_roles = self._tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
         self._sockets = ResolvingSockets(sockets, lambda: source.addresses) if source else sockets
         self.recoveries = Recoveries(seams.disk, Directories.of(config))
+        self.restores = SeenRestores(seams.disk, config.data_dir)
         self.process = seams.jitter(1 << 63) + 1
         self.discovery: Discovery = seams.discovery(self._sockets)
         self.opener = Opener(
@@ -153,13 +156,21 @@ class Builder:
         """What the data directory holds at present. Pass the `driver` once there is one."""
         opened, replica = loaded
         position = (driver or opened.wal_state).position()
-        state = description_of(replica, opened.identity, self.process, position)
-        record = self.recoveries.done
-        state.recoveries, state.replaced = list(record.requests), list(record.replaced)
-        state.fence, state.withdrawn = record.fence, list(record.withdrawn)
+        state = self.with_records(description_of(replica, opened.identity, self.process, position))
         if self._source and (spec := self._source.current):
             state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
         return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())
+
+    def with_records(self, state: Description) -> Description:
+        """Return a copy of `state` that has what this member has recorded about recoveries."""
+        record = self.recoveries.done
+        return msgspec.structs.replace(
+            state,
+            recoveries=list(record.requests),
+            replaced=list(record.replaced),
+            fence=record.fence,
+            withdrawn=sorted(self.restores.withdrawn),
+        )
 
     def assemble(
         self,
@@ -242,6 +253,7 @@ class Builder:
             parts.member_changes,
             transport=parts.transport,
             discovery=self.discovery,
+            record_restores=self.restores.update,
             description=lambda: lookout.directory().state,
             restart=lambda reason: self._shutdown.fail(Restart(reason)),
         )

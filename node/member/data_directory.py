@@ -6,12 +6,10 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-
-import msgspec
 
 from esker.mvcc.errors import CorruptionError
 from esker.node.apply.members import Members
@@ -23,7 +21,7 @@ from esker.node.member.shutdown import Memory
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import Recovery
+from esker.node.membership.spec import Recovery, restore_request
 from esker.node.runtime import logs
 from esker.node.storage.adoption import Adoption
 from esker.node.storage.bootstrap import (
@@ -101,7 +99,6 @@ class DataDirectory:
         self._seams = seams
         self._builder = builder
         self._suspicion = memory.suspicion
-        self._withdrawn = memory.withdrawn
         self._had_files = memory.former is not None
         self._paths = Directories.of(config)
         self._damaged = DamagedFiles(seams.disk, self._paths)
@@ -120,7 +117,7 @@ class DataDirectory:
     # -- what it holds
 
     async def examine(self) -> None:
-        """Verify the files, and set `found`. Creates no directory for a member without one."""
+        """Verify the files, and set `found`. Creates a directory only to record a restore."""
         self.close()
         started, disk = self._now(), self._seams.disk
         self._adoption.finish()
@@ -128,11 +125,9 @@ class DataDirectory:
             self._lock = lock_member(self._config, disk)
         self._recoveries.read()
         found = await self._find()
-        record = self._recoveries.done
-        state = msgspec.structs.replace(
-            found.state, recoveries=list(record.requests), replaced=list(record.replaced)
-        )
-        state.fence, state.withdrawn = record.fence, sorted({*record.withdrawn, *self._withdrawn})
+        if found.condition is not Condition.TAKEN:  # Nothing must stand in the way of its return.
+            self._builder.restores.update(restore_request(self._recovery))
+        state = self._builder.with_records(found.state)
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
@@ -330,13 +325,13 @@ class DataDirectory:
         self._seams.hit("recovery.before_record")
         self.record(record)
 
-    def end_recovery(self, withdrawn: tuple[str, ...]) -> None:
+    def end_recovery(self, withdrawn: Iterable[str]) -> None:
         """Delete what is left of a restore, finished or not, and a record that is damaged. Record
         the `withdrawn` restores.
         """
         self._staged.discard()
-        if withdrawn or self._recoveries.is_damaged:
-            self.record(self._recoveries.done._replace(withdrawn=withdrawn))
+        self._builder.restores.update(restore_request(self._recovery), withdrawn)
+        self._recoveries.write(self._recoveries.done)
 
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:
         """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""

@@ -31,7 +31,6 @@ from esker.node.membership.advice import Advice, advise, finding_of
 from esker.node.membership.by_spec import (
     decide_by_spec,
     heed_fence,
-    newly_withdrawn,
     recovery_name,
     withdrawn_restores,
 )
@@ -166,9 +165,8 @@ class _Lifecycle:
             decision, heard = await self._wait()
         if decision.action is Action.EXIT:
             raise await self._exit(files.found, decision, heard)
-        withdrawn = withdrawn_restores(files.found, heard)
         if self._source is not None:
-            files.end_recovery(withdrawn)
+            files.end_recovery(withdrawn_restores(files.found, heard))
         if decision.action is Action.OPEN:
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
@@ -178,10 +176,10 @@ class _Lifecycle:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
             if fence := self._fence():
-                files.record(Record(fence=fence, withdrawn=withdrawn))
+                files.record(Record(fence=fence))
             loaded = await files.create(None, decision.floor)
         else:
-            loaded = await files.create(self._prepare_join(decision, withdrawn), decision.floor)
+            loaded = await files.create(self._prepare_join(decision), decision.floor)
         return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._alert)
 
     def _decide(self, heard: Heard) -> Decision:
@@ -240,9 +238,7 @@ class _Lifecycle:
         if self._source is not None:
             await self._source.poll()
             if self._source.spec != self._spec:
-                withdrawn = self._memory.withdrawn + newly_withdrawn(self._spec, self._source.spec)
-                memory = msgspec.structs.replace(self._memory, withdrawn=withdrawn)
-                raise Restart("the cluster spec has changed", memory)
+                raise Restart("the cluster spec has changed", self._memory)
 
     async def _is_confirmed(self) -> bool:
         """Whether the spec and the fence are unchanged. The request may have been withdrawn."""
@@ -313,13 +309,13 @@ class _Lifecycle:
         old, new = self._first_cluster, founding.cluster
         return old is not None and (new is None or old.origin not in (0, new.state.origin))
 
-    def _prepare_join(self, decision: Decision, withdrawn: tuple[str, ...]) -> MemberIdentity:
+    def _prepare_join(self, decision: Decision) -> MemberIdentity:
         assert decision.cluster is not None
         files, own = self._files, identity_in(decision)
         has_quorum = decision.reason is Reason.REPLACED or decision.cluster.has_leader
         files.set_aside(finding_of(self._config, files.found, decision), has_quorum=has_quorum)
         state = decision.cluster.state
-        files.record(Record(tuple(state.recoveries), tuple(state.replaced), state.fence, withdrawn))
+        files.record(Record(tuple(state.recoveries), tuple(state.replaced), state.fence))
         log.info(
             "joining", extra={"cluster": f"{own.cluster_id:x}", "member": f"{own.member_id:x}"}
         )
@@ -445,5 +441,4 @@ def _record_after(decision: Decision, directory: Directory, heard: Heard, fence:
     replaced: set[int] = set()
     for state in (directory.state, *stopped):
         replaced |= {state.origin, *state.replaced}
-    withdrawn = withdrawn_restores(directory, heard)
-    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})), fence, withdrawn)
+    return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})), fence)

@@ -31,14 +31,12 @@ class Memory(msgspec.Struct, frozen=True):
 
     `suspicion` is damage that the next start may not find. `former` describes its cluster, so that
     it does not found another if its files are gone. `fence` is that of its cluster spec, which the
-    next start may be unable to read. `withdrawn` belongs in its `Record`, but a member that waits
-    writes no files.
+    next start may be unable to read.
     """
 
     suspicion: str = ""
     former: Description | None = None
     fence: str | None = None
-    withdrawn: tuple[str, ...] = ()
 
 
 class Restart(Exception):

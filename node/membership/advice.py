@@ -166,8 +166,8 @@ _ADVICE = {
         "its cluster",
     ),
     Reason.RECOVERING: Advice(
-        "The cluster spec requests a recovery ({request}), which {by} carries out; see its log."
-        " This member then joins it, and keeps its old files",
+        "The cluster spec requests a recovery ({request}), which is up to {by}; see its log."
+        " If that one goes ahead, this member joins it, and keeps its old files",
         "a recovery",
     ),
     Reason.RECOVERED: Advice(
@@ -199,7 +199,7 @@ _ADVICE = {
         "{data_dir} was restored by hand, or its record of recoveries is damaged. So this member"
         " cannot tell an old request from a new one, and serves that directory only once it has"
         " read a cluster spec without any. Remove the request. If you do want the recovery, make"
-        " it again then, with a new number such as #2 at its end",
+        " it again then, with #2 or the next unused number at its end",
         "a cluster spec without a request for a recovery",
     ),
     Reason.NOT_STOPPED: Advice(
@@ -211,9 +211,10 @@ _ADVICE = {
     ),
     Reason.WITHDRAWN: Advice(
         "This request ({request}) was withdrawn earlier, and a rollback may have brought it back."
-        " To keep the data as it is, remove it from the cluster spec (with Helm: --set"
-        " restore.to=). To restore, and discard all later writes, give it a new number such as #2"
-        " at its end",
+        " A start at which a member could not read the cluster spec counts as a withdrawal too."
+        " To restore, and discard all later writes, end it with #2 or the next unused number,"
+        " without a space. To keep the data as it is, remove it from the cluster spec (with Helm:"
+        " --set restore.to=). If no member has any data, that starts an EMPTY cluster",
         "a restore to be removed or renewed",
     ),
     Reason.WRONG_SURVIVOR: Advice(
@@ -240,7 +241,9 @@ _ADVICE = {
     ),
     Reason.NO_SURVIVOR: Advice(
         "This member is named as the survivor, but neither it nor any member that responds has"
-        " intact data. {check} Otherwise remove that request, and {start_over}",
+        " intact data. {check} Otherwise remove that request, and {start_over}. Before that, copy"
+        " any volume that has member/*.damaged-*, because a restore can delete those files. If that"
+        " member was only rejoining, they are intact, and may be more recent than your backup",
         "another survivor to be named",
     ),
     Reason.SEAT_USED: Advice(_NOT_REPLACED + _IF_NONE, "a repair", salvage=True),

@@ -76,14 +76,6 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     return decision
 
 
-def newly_withdrawn(old: Spec | None, new: Spec | None) -> tuple[str, ...]:
-    """The request for a restore, if any, that `old` has and `new` lacks."""
-    before, after = (spec.recovery if spec else None for spec in (old, new))
-    if before is None or not before.snapshot or (after and after.request == before.request):
-        return ()
-    return (before.request,)
-
-
 def withdrawn_restores(directory: Directory, heard: Heard) -> tuple[str, ...]:
     """Those that any member knows of. One is enough, because a restore must hear from all."""
     states = (directory.state, *(report.state for report in heard.reports))

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from esker.node.api import errors
@@ -23,7 +23,7 @@ from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
 from esker.node.membership.peers import Description
 from esker.node.membership.reconfigure import MemberChanges
-from esker.node.membership.spec import Spec, SpecSource
+from esker.node.membership.spec import Spec, SpecSource, restore_request
 from esker.node.membership.survey import ask
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.feature import Feature
@@ -41,6 +41,7 @@ LEAVE_SECONDS = 50.0
 class Scaling(Feature):
     """`description()` is this member's. `restart(reason)` is called if the spec requests a
     recovery, which only a starting member can take part in, or if this member has missed one.
+    `record_restores` is `SeenRestores.update`.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class Scaling(Feature):
         *,
         transport: Transport,
         discovery: Discovery,
+        record_restores: Callable[[str, Iterable[str]], None],
         description: Callable[[], Description],
         restart: Callable[[str], None],
     ) -> None:
@@ -61,6 +63,7 @@ class Scaling(Feature):
         self._changes = changes
         self._transport = transport
         self._discovery = discovery
+        self._record_restores = record_restores
         self._description = description
         self._restart = restart
         self._now = asyncio.get_running_loop().time
@@ -68,12 +71,35 @@ class Scaling(Feature):
 
     async def run(self) -> None:
         """Follow the spec until canceled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._learn_withdrawals())
+            await self._follow_spec()
+
+    async def _learn_withdrawals(self) -> None:
+        """Ask each peer once per connection. It may be the only one that has seen a restore."""
+        asked: dict[int, float] = {}
+        while True:
+            for member in self._members.list():
+                since = self._transport.active_since(member.ID)
+                if since is None or asked.get(member.ID) == since:
+                    continue
+                for report in await ask(self._discovery, member.peerURLs):
+                    asked[member.ID] = since
+                    self._record(report.state.withdrawn)
+            await asyncio.sleep(STEP_SECONDS)
+
+    def _record(self, withdrawn: Iterable[str] = ()) -> None:
+        spec = self._source.spec
+        self._record_restores(restore_request(spec.recovery if spec else None), withdrawn)
+
+    async def _follow_spec(self) -> None:
         known = None
         while True:
             await self._source.poll()
             spec = self._source.spec
             if spec is not None and spec != known:
                 known = spec
+                self._record()  # The request may be gone by the time this member has restarted.
                 self._check_recovery(spec)
                 members = self._members.list()
                 if members and not any(spec.lists(member) for member in members):
@@ -122,7 +148,7 @@ class Scaling(Feature):
             return
         if spec.recovery.request in self._description().recoveries:
             log.info(
-                "the requested recovery has been carried out. To repeat it, append #2, then #3",
+                "the requested recovery has been carried out. To repeat it, give it a new #NUMBER",
                 extra={"request": spec.recovery.request},
             )
         else:

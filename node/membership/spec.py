@@ -51,6 +51,11 @@ class Recovery(NamedTuple):
     snapshot: str = ""
 
 
+def restore_request(recovery: Recovery | None) -> str:
+    """Return its request if it is a restore, and otherwise ""."""
+    return recovery.request if recovery and recovery.snapshot else ""
+
+
 class Spec(NamedTuple):
     """`members` has the peer URLs by name, like `--initial-cluster`."""
 

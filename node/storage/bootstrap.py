@@ -44,6 +44,10 @@ FIRST_INDEX = 1
 FIRST_TERM = 1
 BUILDING = "restoring"
 """The subdirectory of the data directory in which a restore builds the member."""
+STAGING, RESTORES = "recovering", "RESTORES"
+"""The entries of the data directory that `node.storage.recovery` describes."""
+LEFT_BY_RESTORES = frozenset({BUILDING, STAGING, RESTORES, f"{RESTORES}.new"})
+"""A data directory that has nothing else still counts as empty."""
 CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
 
 

@@ -1,8 +1,8 @@
 """The files of a recovery that the cluster spec requests (`node.membership.by_spec`).
 
     member/RECOVERIES    the requests that this member's cluster has carried out, the origins that
-                         those have replaced, its fence and the withdrawn restores, one per line,
-                         and a checksum
+                         those have replaced, and its fence, one per line, and a checksum
+    RESTORES             the requests for a restore that it has seen, and which are withdrawn
     recovering/          a restore, until it is complete and takes the place of the member's files
 
 A request is recorded once its result is built, so an earlier crash repeats the recovery. A survivor
@@ -13,10 +13,11 @@ record can leave a restore without its WAL; the members then wait for a new requ
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import shutil
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from importlib import import_module
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -24,31 +25,30 @@ from urllib.parse import urlsplit
 from esker.mvcc.lmdb.generations import sync_path
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import peer_dialer
-from esker.node.storage.bootstrap import Directories
-from esker.node.storage.damage import remove_note, write_note
+from esker.node.storage.bootstrap import RESTORES, STAGING, Directories, make_directory
+from esker.node.storage.damage import read_note, remove_note, write_note
 from esker.node.storage.etcd_files.convert import Advance
 from esker.node.storage.restore import SAFE_BUMP, RestoreError, restore_snapshot
 from esker.node.storage.truncation import digests
 from esker.raft.wal.disk import Disk
 
-STAGING = "recovering"
+log = logging.getLogger("esker.repair")
+
 CONNECT_SECONDS = 5.0
 _REPLACED = "replaced "
 _FENCE = "fence "
-_WITHDRAWN = "withdrawn "
+_REQUESTED, _WITHDRAWN = "requested", "withdrawn"
 
 
 class Record(NamedTuple):
     """The same request can be made in unrelated clusters. Only `replaced` shows descent.
 
-    `fence` is what the spec's fence said when the cluster was recovered or founded. `withdrawn`
-    has the requests for a restore that left the spec while a member was waiting.
+    `fence` is what the spec's fence said when the cluster was recovered or founded.
     """
 
     requests: tuple[str, ...] = ()
     replaced: tuple[int, ...] = ()
     fence: str = ""
-    withdrawn: tuple[str, ...] = ()
 
 
 class Recoveries:
@@ -77,27 +77,70 @@ class Recoveries:
         lines = [*record.requests, *(f"{_REPLACED}{origin:x}" for origin in record.replaced)]
         if record.fence:
             lines.append(f"{_FENCE}{record.fence}")
-        lines += [f"{_WITHDRAWN}{request}" for request in record.withdrawn]
-        temporary = f"{self._path}.new"
-        remove_note(self._disk, temporary)
-        write_note(self._disk, temporary, "\n".join([*lines, _checksum(lines)]))
-        self._disk.rename(temporary, self._path)
-        self._disk.sync_dir(os.path.dirname(self._path))
+        _replace_file(self._disk, self._path, [*lines, _checksum(lines)])
         self.done, self.is_damaged = record, False
+
+
+def _replace_file(disk: Disk, path: str, lines: Sequence[str]) -> None:
+    temporary = f"{path}.new"
+    remove_note(disk, temporary)
+    write_note(disk, temporary, "\n".join(lines))
+    disk.rename(temporary, path)
+    disk.sync_dir(os.path.dirname(path))
 
 
 def _parse(lines: Sequence[str]) -> Record:
     return Record(
-        tuple(line for line in lines if not line.startswith((_REPLACED, _FENCE, _WITHDRAWN))),
+        tuple(line for line in lines if not line.startswith((_REPLACED, _FENCE))),
         tuple(int(line.split()[1], 16) for line in lines if line.startswith(_REPLACED)),
         next((line.removeprefix(_FENCE) for line in lines if line.startswith(_FENCE)), ""),
-        tuple(line.removeprefix(_WITHDRAWN) for line in lines if line.startswith(_WITHDRAWN)),
     )
 
 
 def _checksum(lines: Sequence[str]) -> str:
     data = "\n".join(lines).encode()
     return f"crc32 {zlib.crc32(data):08x}"
+
+
+class SeenRestores:
+    """A request for a restore is `withdrawn` once a member that has seen it starts without it.
+
+    That includes a start with an unreadable spec, after which the member may take writes. The file
+    is outside `member`, because an empty member needs it too. It has no checksum: a damaged line
+    matches no request, and the peers have copies.
+    """
+
+    def __init__(self, disk: Disk, data_dir: str) -> None:
+        self.withdrawn: set[str] = set()
+        self._disk = disk
+        self._path = os.path.join(data_dir, RESTORES)
+
+    def update(self, current: str, withdrawn: Iterable[str] = ()) -> None:
+        """Record the spec's `current` restore, or "", and what peers know to be `withdrawn`.
+
+        Raises OSError if the file is unreadable. A failed write is only logged, because a member
+        with a full disk must still be able to start, or to make room by joining.
+        """
+        self.withdrawn.update(withdrawn)
+        found = read_note(self._disk, self._path).splitlines()
+        for line in found:
+            status, _, request = line.partition(" ")
+            if status == _WITHDRAWN or (status == _REQUESTED and request != current):
+                self.withdrawn.add(request)
+        lines = [f"{_WITHDRAWN} {request}" for request in sorted(self.withdrawn)]
+        if current and current not in self.withdrawn:
+            lines.append(f"{_REQUESTED} {current}")
+        if not lines or lines == found:
+            return
+        try:
+            make_directory(self._disk, os.path.dirname(self._path))
+            _replace_file(self._disk, self._path, lines)
+        except OSError as error:
+            log.warning(
+                "cannot record the requests for a restore. Do not roll the cluster spec back to"
+                " one that you gave up on, because it might be carried out",
+                extra={"file": self._path, "reason": str(error)},
+            )
 
 
 class StagedRestore:

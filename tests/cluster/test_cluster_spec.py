@@ -748,6 +748,16 @@ def test_a_lost_record_does_not_repeat_a_restore(manage, cause: str, is_readable
     assert value_of(member, b"color") == b"later"
 
 
+def assert_rollback_is_refused(managed: Managed, snapshot: Path) -> None:
+    first = managed.cluster[0]
+    first.client.put(b"history", b"live")
+    managed.specify(restore=snapshot)
+    says(first, "was withdrawn earlier")
+    managed.specify()
+    wait_whole(managed.cluster)
+    assert value_of(first, b"history") == b"live"
+
+
 @pytest.mark.parametrize("instead", [{}, {"survivor": "n1"}], ids=["cleared", "replaced"])
 def test_a_rollback_does_not_revive_a_withdrawn_restore(manage, instead: dict[str, str]) -> None:
     """Only n1 sees the request. It loses its volume later, so another must have heard of it."""
@@ -764,20 +774,79 @@ def test_a_rollback_does_not_revive_a_withdrawn_restore(manage, instead: dict[st
     for member in others:
         member.start()
     wait_whole(cluster)
-    first.client.put(b"history", b"live")
     for member in (others[0], first):
         managed.lose(member)
         wait_whole(cluster)
     managed.restart()
 
-    managed.specify(restore=snapshot)
-    says(first, "was withdrawn earlier")
-    managed.specify()
-    wait_whole(cluster)
-    assert value_of(first, b"history") == b"live"
+    assert_rollback_is_refused(managed, snapshot)
     managed.specify(restore=f"{snapshot}#2")
     wait_recovered(cluster, f"{snapshot}#2")
     assert value_of(first, b"history") is None
+
+
+@pytest.mark.parametrize("case", ["with data", "empty", "unreadable spec"])
+def test_a_restore_is_withdrawn_while_all_members_are_down(manage, case: str) -> None:
+    managed = manage(3)
+    first, second, _ = cluster = managed.cluster
+    snapshot = save(first)
+    for member in cluster:
+        member.kill()
+        if case == "empty":
+            member.wipe()
+    managed.specify(restore=snapshot)
+    second.start()
+    says(second, "waiting for a recovery")
+    second.kill()
+    managed.specify()
+    if case == "unreadable spec":
+        managed.path.unlink()
+    write(cluster.start()[0], "")
+    assert_rollback_is_refused(managed, snapshot)
+
+
+def test_a_restore_is_withdrawn_while_a_member_restarts_for_it(manage) -> None:
+    managed = manage(1)
+    (member,) = managed.cluster
+    snapshot = member.directory / "missing.db"
+    managed.specify(restore=snapshot)
+    says(member, "stopping in order to restart")
+    member.kill()
+    managed.specify()
+    managed.cluster.start()
+    assert_rollback_is_refused(managed, snapshot)
+
+
+def test_running_members_learn_of_a_withdrawn_restore(manage) -> None:
+    managed = manage(3)
+    first, second, witness = cluster = managed.cluster
+    snapshot = save(first)
+    first.kill()
+    second.kill()
+    managed.specify(restore=snapshot)
+    says(witness, "waiting for a recovery")
+    witness.kill()
+    managed.specify()
+    first.start()
+    second.start()
+    first.wait_healthy()
+    cluster.start()
+    wait_until("n1 has recorded it", (first.data_dir / "RESTORES").exists)
+    managed.scale(1)
+    assert_rollback_is_refused(managed, snapshot)
+
+
+def test_a_failed_restore_does_not_block_one_by_hand(manage) -> None:
+    managed = manage(1)
+    (member,) = managed.cluster
+    snapshot = save(member)
+    managed.specify(restore="http://127.0.0.1:1/snapshot")
+    managed.lose(member)
+    says(member, "cannot restore")
+    member.stop()
+    restore(member, snapshot, member)
+    managed.specify()
+    wait_whole(managed.cluster.start())
 
 
 def test_a_failed_restore_changes_nothing(manage) -> None:

@@ -12,7 +12,7 @@
 {{- end }}
 {{- $restore := .Values.restore | default dict }}
 {{- if and .Values.survivor $restore.to }}
-  {{- fail "survivor and restore.to are both set. Clear the one from the earlier incident, as with --set survivor=" }}
+  {{- fail "survivor and restore.to are both set. Clear the one from the earlier incident, with --set survivor= or --set restore.to=" }}
 {{- end }}
 # The cluster spec. Every member polls it, so that scaling and recovery need no rolling update, which
 # would wait forever for a pod that cannot become ready.

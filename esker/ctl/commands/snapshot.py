@@ -14,7 +14,7 @@ from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
 from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.runtime.sizes import human_bytes
-from esker.node.storage.bootstrap import BUILDING, Directories
+from esker.node.storage.bootstrap import LEFT_BY_RESTORES, Directories
 from esker.node.storage.etcd_files.convert import ConversionError, append_digest, to_etcd
 from esker.node.storage.etcd_files.directory import DATABASE
 from esker.node.storage.restore import RestoreError, needs_revision_bump, restore_snapshot
@@ -188,7 +188,7 @@ def restore(
     if mark_compacted != (flags["bump_revision"] > 0):
         fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
     data_dir = data_dir or f"{flags['name']}.esker"
-    if os.path.exists(data_dir) and not {BUILDING}.issuperset(os.listdir(data_dir)):
+    if os.path.exists(data_dir) and not LEFT_BY_RESTORES.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
     require_complete(path)
     if not skip_hash_check:

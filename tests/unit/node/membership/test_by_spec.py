@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.config.load import load
-from esker.node.membership.by_spec import decide_by_spec, heed_fence, newly_withdrawn
+from esker.node.membership.by_spec import decide_by_spec, heed_fence
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
@@ -125,22 +125,6 @@ def test_a_restore_is_refused_if_any_member_saw_it_withdrawn(witness: str | None
     peers = {"n2": stopped("n2", n2, RESTORE), "n3": stopped("n3", n3, RESTORE)}
     reason = decide("n1", n1, RESTORE, **peers).reason
     assert reason is (Reason.WITHDRAWN if witness else Reason.REQUESTED)
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "withdrawn"),
-    [
-        (RESTORE, None, (RESTORE.request,)),
-        (RESTORE, SURVIVOR, (RESTORE.request,)),
-        (RESTORE, RESTORE._replace(snapshot="x?old-auth=true"), ()),
-        (SURVIVOR, None, ()),
-        (None, RESTORE, ()),
-    ],
-)
-def test_what_withdraws_a_restore(
-    old: Recovery | None, new: Recovery | None, withdrawn: tuple[str, ...]
-) -> None:
-    assert newly_withdrawn(Spec({}, old), Spec({}, new)) == withdrawn
 
 
 def test_a_recovery_waits_for_a_running_member_that_the_spec_has_dropped() -> None:

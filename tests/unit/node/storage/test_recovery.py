@@ -1,0 +1,58 @@
+"""What a member remembers about requests for a restore, from one start to the next."""
+
+from __future__ import annotations
+
+import pytest
+
+from esker.node.storage.recovery import SeenRestores
+from tests.faulty_disk import FaultyDisk
+
+A, B = "restore: a", "restore: b"
+
+
+def start(disk: FaultyDisk, request: str, *heard: str) -> set[str]:
+    """Start after a power cut, and return the withdrawn requests."""
+    disk.crash()
+    restores = SeenRestores(disk, "/data")
+    restores.update(request, heard)
+    return restores.withdrawn
+
+
+@pytest.mark.parametrize(
+    ("earlier", "withdrawn"),
+    [([], set()), ([A], set()), ([A, ""], {A}), ([A, "", A], {A}), ([A, B], {A, B}), ([B], {B})],
+)
+def test_a_start_without_a_request_withdraws_it(earlier: list[str], withdrawn: set[str]) -> None:
+    disk = FaultyDisk()
+    for request in earlier:
+        start(disk, request)
+    assert start(disk, A) == withdrawn
+
+
+def test_what_peers_know_is_kept() -> None:
+    disk = FaultyDisk()
+    start(disk, "", A)
+    assert start(disk, A) == {A}
+
+
+def test_nothing_is_created_without_a_request() -> None:
+    disk = FaultyDisk()
+    start(disk, "")
+    assert not disk.exists("/data")
+
+
+def test_damaged_lines_are_ignored() -> None:
+    disk = FaultyDisk()
+    start(disk, A)
+    disk.replace("/data/RESTORES", b"\xff\0 x\nwithdrawn restore: b\n")
+    assert start(disk, A) == {B}
+
+
+def test_a_full_disk_does_not_prevent_a_start(caplog: pytest.LogCaptureFixture) -> None:
+    disk = FaultyDisk()
+    start(disk, A)
+    disk.free = 0
+    assert start(disk, "") == {A}
+    assert "cannot record the requests for a restore" in caplog.text
+    disk.free = 1 << 20
+    assert start(disk, "") == {A}
