@@ -27,6 +27,7 @@ from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Member
 from tests.cluster.operating import restore, save, says, wait_whole
+from tests.cluster.storage_faults import write
 from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
 
 pytestmark = pytest.mark.timeout(240)
@@ -213,6 +214,33 @@ def test_only_a_new_survivor_advises_deleting_the_fence(api: Api, managed: Manag
     assert api.fence["data"]["recovery"].startswith("survivor: n2#2")
 
 
+def test_a_former_survivor_is_kept_instead_of_an_unrelated_history(
+    api: Api, managed: Managed
+) -> None:
+    """Follows the advice in the log, step by step."""
+    old, *others = cluster = managed.cluster
+    managed.recover_alone(old)
+    old.client.put(b"history", b"old")
+    old.stop()
+    volume = old.data_dir.rename(old.directory / "volume")
+    managed.specify()
+    managed.lose(*cluster)
+    cluster.wait_healthy()
+    write(old, "")
+    managed.restore()
+    old.kill()
+    old.wipe()
+    volume.rename(old.data_dir)
+    old.start()
+    assert "as in n1#2" in says(old, "the spec names n1 as the survivor")
+    managed.specify(survivor="n1#2")
+    managed.lose(*others)
+    says(old, "kubectl delete configmap esker-fence")
+    api.fence = None
+    wait_recovered(cluster, "survivor: n1#2")
+    assert [value_of(member, b"history") for member in cluster] == [b"old"] * 3
+
+
 def test_a_request_that_runs_again_fences_its_first_result(managed: Managed) -> None:
     snapshot, (first, *others) = managed.restore(), managed.cluster
     kill_together(first, *others)
@@ -334,7 +362,8 @@ def test_a_lost_record(api: Api, managed: Managed, lost: list[Member], cause: st
         survivor.wipe()
         restore(survivor, snapshot, survivor)
     survivor.start()
-    assert "first give an empty volume to each" in says(survivor, FENCED)
+    advice = says(survivor, "kubectl delete configmap esker-fence")
+    assert "first give an empty volume to each" in advice
     managed.lose(*lost)
     api.fence = None
     wait_whole(managed.cluster)

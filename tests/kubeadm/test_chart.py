@@ -347,7 +347,7 @@ def test_a_recovery_is_abandoned(release: Release) -> None:
     release.shell("kubectl delete rolebinding esker")
     release.uncordon()
     release.wait_fenced("esker-0", "esker-2")
-    release.wait_log("esker-0", "403")
+    release.wait_log("esker-0", "403 Forbidden")
 
     release.set("survivor=esker-0")
     release.wait_log("esker-0", "is named as the survivor")
