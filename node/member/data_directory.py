@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -125,8 +125,10 @@ class DataDirectory:
             self._lock = lock_member(self._config, disk)
         self._recoveries.read()
         found = await self._find()
-        if found.condition is not Condition.TAKEN:  # Nothing must stand in the way of its return.
-            self._builder.restores.update(restore_request(self._recovery))
+        request = restore_request(self._recovery)
+        if request and found.condition is not Condition.TAKEN:  # That one may be moved back.
+            make_directory(disk, self._config.data_dir)
+        self._builder.restores.update(request)
         state = self._builder.with_records(found.state)
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
@@ -202,11 +204,7 @@ class DataDirectory:
             return Directory(Condition.DAMAGED, finding=finding)
         if not self._had_files:
             return Directory(Condition.EMPTY)
-        # The first look follows a restart, before which the member has waited for the directory.
-        is_taken = self._examined is not None and not self.found.is_empty
-        if is_taken and not self._seams.disk.exists(self._config.data_dir):
-            return Directory(Condition.TAKEN)
-        return Directory(Condition.EMPTIED)
+        return Directory(Condition.TAKEN if self.is_taken() else Condition.EMPTIED)
 
     async def _read_database(self) -> Description:
         if not self._seams.disk.exists(self._paths.backend):
@@ -232,6 +230,18 @@ class DataDirectory:
         return state
 
     # -- while the member waits
+
+    def is_taken(self) -> bool:
+        """Whether the directory has vanished since this process found files in it."""
+        was_in_use = self._had_files and not self.found.is_empty
+        return was_in_use and not self._seams.disk.exists(self._config.data_dir)
+
+    def record_withdrawals(self, withdrawn: set[str]) -> None:
+        """Keep what a peer knows, because it may lose its volume before this wait ends."""
+        restores = self._builder.restores
+        if withdrawn - restores.withdrawn:
+            restores.update(restore_request(self._recovery), withdrawn)
+            self.found = self.found._replace(state=self._builder.with_records(self.found.state))
 
     def is_changing(self) -> bool:
         """Whether somebody has changed the files since they were examined."""
@@ -297,10 +307,6 @@ class DataDirectory:
         the preparation fails, and then nothing has changed.
         """
         staged = self._staged
-        if not self._seams.disk.exists(self._config.data_dir):
-            # If staging created it, that would look like somebody else's change, and be repeated.
-            make_directory(self._seams.disk, self._config.data_dir)
-            await self.examine()
         if not self.is_staged:
             log.info("restoring a snapshot", extra={"from": recovery.snapshot})
             try:
@@ -325,12 +331,9 @@ class DataDirectory:
         self._seams.hit("recovery.before_record")
         self.record(record)
 
-    def end_recovery(self, withdrawn: Iterable[str]) -> None:
-        """Delete what is left of a restore, finished or not, and a record that is damaged. Record
-        the `withdrawn` restores.
-        """
+    def end_recovery(self) -> None:
+        """Delete what is left of a restore, finished or not, and a record that is damaged."""
         self._staged.discard()
-        self._builder.restores.update(restore_request(self._recovery), withdrawn)
         self._recoveries.write(self._recoveries.done)
 
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:

@@ -166,7 +166,7 @@ class _Lifecycle:
         if decision.action is Action.EXIT:
             raise await self._exit(files.found, decision, heard)
         if self._source is not None:
-            files.end_recovery(withdrawn_restores(files.found, heard))
+            files.end_recovery()
         if decision.action is Action.OPEN:
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
@@ -201,6 +201,8 @@ class _Lifecycle:
             await self._follow_spec()
             heard = await self._survey.ask(files.found)
             self._first_cluster = self._first_cluster or heard.former
+            if self._source is not None:
+                files.record_withdrawals(withdrawn_restores(files.found, heard))
             if files.is_changing():
                 self._survey.withdraw()
                 await self._waiting.report("its files to stop changing", "")
@@ -234,10 +236,13 @@ class _Lifecycle:
             await files.recheck()
 
     async def _follow_spec(self) -> None:
-        """Raise Restart if the cluster spec has changed, because everything may depend on it."""
+        """Raise Restart if the cluster spec has changed, because everything may depend on it.
+
+        That waits while the data directory is gone: a new process would take it for a first start.
+        """
         if self._source is not None:
             await self._source.poll()
-            if self._source.spec != self._spec:
+            if self._source.spec != self._spec and not self._files.is_taken():
                 raise Restart("the cluster spec has changed", self._memory)
 
     async def _is_confirmed(self) -> bool:

@@ -76,10 +76,10 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
     return decision
 
 
-def withdrawn_restores(directory: Directory, heard: Heard) -> tuple[str, ...]:
+def withdrawn_restores(directory: Directory, heard: Heard) -> set[str]:
     """Those that any member knows of. One is enough, because a restore must hear from all."""
     states = (directory.state, *(report.state for report in heard.reports))
-    return tuple(sorted({request for state in states for request in state.withdrawn}))
+    return {request for state in states for request in state.withdrawn}
 
 
 def recovery_name(recovery: Recovery, heard: Heard) -> str:

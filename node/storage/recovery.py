@@ -25,7 +25,7 @@ from urllib.parse import urlsplit
 from esker.mvcc.lmdb.generations import sync_path
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import peer_dialer
-from esker.node.storage.bootstrap import RESTORES, STAGING, Directories, make_directory
+from esker.node.storage.bootstrap import RESTORES, STAGING, Directories
 from esker.node.storage.damage import read_note, remove_note, write_note
 from esker.node.storage.etcd_files.convert import Advance
 from esker.node.storage.restore import SAFE_BUMP, RestoreError, restore_snapshot
@@ -103,11 +103,11 @@ def _checksum(lines: Sequence[str]) -> str:
 
 
 class SeenRestores:
-    """A request for a restore is `withdrawn` once a member that has seen it starts without it.
+    """A request for a restore is `withdrawn` once a member that has seen it finds it gone.
 
     That includes a start with an unreadable spec, after which the member may take writes. The file
     is outside `member`, because an empty member needs it too. It has no checksum: a damaged line
-    matches no request, and the peers have copies.
+    matches no request, and any peer restores it from its copy.
     """
 
     def __init__(self, disk: Disk, data_dir: str) -> None:
@@ -119,7 +119,8 @@ class SeenRestores:
         """Record the spec's `current` restore, or "", and what peers know to be `withdrawn`.
 
         Raises OSError if the file is unreadable. A failed write is only logged, because a member
-        with a full disk must still be able to start, or to make room by joining.
+        with a full disk must still be able to start, or to make room by joining. A missing data
+        directory may be about to return, so it is not created; a later call writes the file.
         """
         self.withdrawn.update(withdrawn)
         found = read_note(self._disk, self._path).splitlines()
@@ -130,10 +131,9 @@ class SeenRestores:
         lines = [f"{_WITHDRAWN} {request}" for request in sorted(self.withdrawn)]
         if current and current not in self.withdrawn:
             lines.append(f"{_REQUESTED} {current}")
-        if not lines or lines == found:
+        if not lines or lines == found or not self._disk.exists(os.path.dirname(self._path)):
             return
         try:
-            make_directory(self._disk, os.path.dirname(self._path))
             _replace_file(self._disk, self._path, lines)
         except OSError as error:
             log.warning(

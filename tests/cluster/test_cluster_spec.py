@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from esker.backup.catalog import Catalog
 from esker.launcher import initial_cluster
 from esker.node.membership.by_spec import SILENCE_SECONDS
 from esker.node.runtime.failpoint import EXIT_CODE
@@ -774,12 +775,14 @@ def test_a_rollback_does_not_revive_a_withdrawn_restore(manage, instead: dict[st
     for member in others:
         member.start()
     wait_whole(cluster)
+    first.client.put(b"since", b"the withdrawal")
     for member in (others[0], first):
         managed.lose(member)
         wait_whole(cluster)
     managed.restart()
 
     assert_rollback_is_refused(managed, snapshot)
+    assert value_of(first, b"since") == b"the withdrawal"
     managed.specify(restore=f"{snapshot}#2")
     wait_recovered(cluster, f"{snapshot}#2")
     assert value_of(first, b"history") is None
@@ -817,23 +820,90 @@ def test_a_restore_is_withdrawn_while_a_member_restarts_for_it(manage) -> None:
     assert_rollback_is_refused(managed, snapshot)
 
 
-def test_running_members_learn_of_a_withdrawn_restore(manage) -> None:
-    managed = manage(3)
-    first, second, witness = cluster = managed.cluster
+def withdraw_with_one_witness(managed: Managed) -> Path:
+    """Only n3 sees a restore come and go. It stays down, and the others serve."""
+    first, second, witness = managed.cluster
     snapshot = save(first)
     first.kill()
     second.kill()
     managed.specify(restore=snapshot)
     says(witness, "waiting for a recovery")
-    witness.kill()
     managed.specify()
+    record = witness.data_dir / "RESTORES"
+    wait_until("n3 has recorded it", lambda: record.read_text().startswith("withdrawn"))
+    witness.kill()
     first.start()
     second.start()
     first.wait_healthy()
-    cluster.start()
+    return snapshot
+
+
+def test_running_members_learn_of_a_withdrawn_restore(manage) -> None:
+    managed = manage(3)
+    snapshot = withdraw_with_one_witness(managed)
+    first = managed.cluster.start()[0]
     wait_until("n1 has recorded it", (first.data_dir / "RESTORES").exists)
     managed.scale(1)
     assert_rollback_is_refused(managed, snapshot)
+
+
+def test_a_refused_restore_stays_refused_without_its_witness(manage) -> None:
+    managed = manage(3)
+    first, second, witness = managed.cluster
+    snapshot = withdraw_with_one_witness(managed)
+    first.client.put(b"history", b"live")
+    managed.specify(restore=snapshot)
+    says(first, "waiting for the other members to stop")
+    says(second, "waiting for a recovery")
+    witness.start()
+    says(first, "was withdrawn earlier")
+
+    first.kill()
+    managed.lose(witness)
+    before = len(first.log())
+    first.start()
+    wait_until("n1 refuses again", lambda: "was withdrawn earlier" in first.log()[before:])
+    managed.specify()
+    wait_whole(managed.cluster)
+    assert value_of(first, b"history") == b"live"
+
+
+def test_a_changed_spec_does_not_end_the_wait_for_a_moved_directory(manage) -> None:
+    managed = manage(1)
+    (member,) = managed.cluster
+    managed.specify(restore=member.directory / "missing.db")
+    says(member, "cannot restore")
+    moved = member.data_dir.rename(member.directory / "moved")
+    managed.specify()
+    says(member, "Move it back")
+    assert not member.data_dir.exists()
+    moved.rename(member.data_dir)
+    wait_whole(managed.cluster)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_restore_is_undone_from_the_files_that_it_moved_aside(
+    manage, new_cluster: NewCluster, size: int
+) -> None:
+    managed = manage(size)
+    first = managed.cluster[0]
+    snapshot = save(first)
+    first.client.put(b"history", b"live")
+    managed.specify(restore=snapshot)
+    wait_recovered(managed.cluster, str(snapshot))
+    assert value_of(first, b"history") is None
+
+    (rescue,) = new_cluster(1)
+    for path in (first.data_dir / "member").glob("[a-z]*.damaged-1"):
+        shutil.copytree(path, rescue.data_dir / "member" / path.stem)
+    rescue.flags["force-new-cluster"] = "true"
+    rescue.start()
+    rescue.wait_healthy()
+    rescued = save(rescue)
+    rescue.stop()
+    managed.specify(restore=rescued)
+    wait_recovered(managed.cluster, str(rescued))
+    assert value_of(first, b"history") == b"live"
 
 
 def test_a_failed_restore_does_not_block_one_by_hand(manage) -> None:
@@ -898,6 +968,24 @@ def test_a_restore_from_the_backup_after_all_data_is_lost(manage, tmp_path: Path
         managed.specify(restore=url, **{"restore-options": f"generation={generation.split()[0]}"})
         wait_recovered(managed.cluster, url)
     assert (value_of(first, b"last"), value_of(first, b"new")) == (b"write", None)
+
+
+def test_a_restore_is_undone_from_the_backup(manage, tmp_path: Path) -> None:
+    managed, address = manage(3), f"127.0.0.1:{free_port()}"
+    first, url = managed.cluster[0], f"http://{address}/snapshot"
+    flag = f"--listen-restore={address}"
+    with BackupProcess(tmp_path / "backup", managed.cluster.endpoints, tmp_path / "log", flag) as b:
+        b.wait_for(point := first.client.put(b"history", b"old"))
+        b.wait_for(first.client.put(b"history", b"live"))
+        (generation,) = Catalog.read(b.destination).generations
+        managed.specify(restore=f"{url}?to={point}")
+        wait_recovered(managed.cluster, f"to={point}")
+        assert value_of(first, b"history") == b"old"
+        b.wait_for(first.client.put(b"history", b"restored"))
+
+        managed.specify(restore=f"{url}#2", **{"restore-options": f"generation={generation.name}"})
+        wait_recovered(managed.cluster, f"{url}#2")
+    assert value_of(first, b"history") == b"live"
 
 
 def status_of(url: str, **options: object) -> int:

@@ -13,7 +13,7 @@ from esker.node.membership.by_spec import decide_by_spec, heed_fence
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import Recovery, Spec, SpecSource, parse_spec
+from esker.node.membership.spec import Recovery, Spec, SpecSource, parse_spec, restore_request
 from esker.node.membership.survey import announcement
 from esker.raft.core.types import Position
 from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
@@ -360,6 +360,20 @@ def test_which_files_may_be_given_up(
 def test_an_invalid_spec(document: object, error: str) -> None:
     with pytest.raises(ValueError, match=error):
         parse_spec(document)
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ({}, ""),
+        ({"survivor": "a"}, ""),
+        ({"restore": "x#2"}, "restore: x#2"),
+        ({"restore": "x", "restore-options": "old-auth=true"}, "restore: x"),
+    ],
+)
+def test_the_request_that_can_be_withdrawn(lines: dict[str, str], expected: str) -> None:
+    spec = parse_spec({"members": "a=http://a:1", **lines})
+    assert restore_request(spec.recovery) == expected
 
 
 @pytest.mark.parametrize(("last", "listed"), [("n1 n2", ["n1", "n2"]), ("n1", ["n1"])])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from esker.node.storage.bootstrap import make_directory
 from esker.node.storage.recovery import SeenRestores
 from tests.faulty_disk import FaultyDisk
 
@@ -13,6 +14,7 @@ A, B = "restore: a", "restore: b"
 def start(disk: FaultyDisk, request: str, *heard: str) -> set[str]:
     """Start after a power cut, and return the withdrawn requests."""
     disk.crash()
+    make_directory(disk, "/data")
     restores = SeenRestores(disk, "/data")
     restores.update(request, heard)
     return restores.withdrawn
@@ -38,7 +40,17 @@ def test_what_peers_know_is_kept() -> None:
 def test_nothing_is_created_without_a_request() -> None:
     disk = FaultyDisk()
     start(disk, "")
+    assert not disk.list("/data")
+
+
+def test_a_missing_directory_gets_the_record_once_it_is_back() -> None:
+    disk = FaultyDisk()
+    restores = SeenRestores(disk, "/data")
+    restores.update("", [A])
     assert not disk.exists("/data")
+    make_directory(disk, "/data")
+    restores.update("")
+    assert start(disk, A) == {A}
 
 
 def test_damaged_lines_are_ignored() -> None:
