@@ -140,6 +140,8 @@ class DataDirectory:
 
     async def _find(self) -> Directory:
         config, disk = self._config, self._seams.disk
+        if self.is_taken():
+            return Directory(Condition.TAKEN)
         if self._adoption.is_needed():
             return await self._read_etcd()
         recovery = self._pending_recovery()
@@ -202,9 +204,7 @@ class DataDirectory:
         if self._damaged.suffixes():
             finding = f"{paths.member} holds only the files that an earlier repair has moved aside"
             return Directory(Condition.DAMAGED, finding=finding)
-        if not self._had_files:
-            return Directory(Condition.EMPTY)
-        return Directory(Condition.TAKEN if self.is_taken() else Condition.EMPTIED)
+        return Directory(Condition.EMPTIED if self._had_files else Condition.EMPTY)
 
     async def _read_database(self) -> Description:
         if not self._seams.disk.exists(self._paths.backend):

@@ -107,7 +107,7 @@ class SeenRestores:
 
     That includes a start with an unreadable spec, after which the member may take writes. The file
     is outside `member`, because an empty member needs it too. It has no checksum: a damaged line
-    matches no request, and any peer restores it from its copy.
+    matches no request, and any peers have copies.
     """
 
     def __init__(self, disk: Disk, data_dir: str) -> None:
@@ -168,7 +168,7 @@ class StagedRestore:
         if snapshot.startswith("https://") and (tls := peer_dialer(self._config)):
             host = urlsplit(self._config.own_peer_urls[0]).hostname
             options = {"ssl": tls.context(), "server_hostname": host}
-        os.makedirs(self._data_dir, mode=0o700)
+        os.mkdir(self._data_dir, mode=0o700)
         timeout = aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS)
         try:
             async with (
@@ -189,6 +189,8 @@ class StagedRestore:
         config, found = self._config, digests(path)
         if found is None or found[0] != found[1]:
             raise RestoreError(f"{path} is not a complete snapshot: its SHA-256 digest is wrong")
+        if not os.path.isdir(config.data_dir):  # Building would recreate it, and block its return.
+            raise RestoreError(f"{config.data_dir} is gone")
         urls = config.own_peer_urls
         restore_snapshot(
             path,

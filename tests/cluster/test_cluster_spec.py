@@ -868,8 +868,11 @@ def test_a_refused_restore_stays_refused_without_its_witness(manage) -> None:
     assert value_of(first, b"history") == b"live"
 
 
-def test_a_changed_spec_does_not_end_the_wait_for_a_moved_directory(manage) -> None:
-    managed = manage(1)
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+def test_a_changed_spec_does_not_end_the_wait_for_a_moved_directory(
+    manage, tmp_path: Path, has_wal_dir: bool
+) -> None:
+    managed = manage(1, wal_dir=tmp_path / "wal") if has_wal_dir else manage(1)
     (member,) = managed.cluster
     managed.specify(restore=member.directory / "missing.db")
     says(member, "cannot restore")

@@ -1,11 +1,16 @@
-"""What a member remembers about requests for a restore, from one start to the next."""
+"""What a member remembers about requests for a restore, and where it stages one."""
 
 from __future__ import annotations
 
+import hashlib
+from pathlib import Path
+
 import pytest
 
+from esker.node.config.load import load
 from esker.node.storage.bootstrap import make_directory
-from esker.node.storage.recovery import SeenRestores
+from esker.node.storage.recovery import SeenRestores, StagedRestore
+from esker.node.storage.restore import RestoreError
 from tests.faulty_disk import FaultyDisk
 
 A, B = "restore: a", "restore: b"
@@ -68,3 +73,13 @@ def test_a_full_disk_does_not_prevent_a_start(caplog: pytest.LogCaptureFixture) 
     assert "cannot record the requests for a restore" in caplog.text
     disk.free = 1 << 20
     assert start(disk, "") == {A}
+
+
+def test_staging_does_not_recreate_a_directory_that_was_moved_away(tmp_path: Path) -> None:
+    snapshot, page = tmp_path / "snapshot.db", bytes(4096)
+    snapshot.write_bytes(page + hashlib.sha256(page).digest())
+    staged = StagedRestore(load([f"--data-dir={tmp_path / 'data'}"], {}))
+    with pytest.raises(RestoreError) as raised:
+        staged.build(str(snapshot), 0, lambda done, left: None)
+    assert not (tmp_path / "data").exists()
+    assert "is gone" in str(raised.value)
