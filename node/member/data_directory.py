@@ -17,7 +17,7 @@ from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.member.build import Builder, Loaded
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Memory
+from esker.node.member.shutdown import Memory, SeenFiles
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
@@ -78,10 +78,10 @@ class DataDirectory:
     """Locked from `examine` to `close`, if it exists. Methods raise OSError and BootstrapError.
 
     - `found`: the result of the last `examine`.
+    - `seen_files`: what this process knows of earlier contents, even from before a restart.
     - `_loaded`: the open files, if they are intact, until a member takes them over.
     - `_etcd`: etcd's files, if it holds such. `_prepared` says what is ready to replace them.
     - `_recovery`: the request in the cluster spec. `is_staged` says that its restore is ready.
-    - `_had_files`: this process has seen files of a member in the directory.
     - `_examined`: the fingerprint of the files at the last `examine`.
     - `_seen`: their latest fingerprint, and since when they have had it.
     """
@@ -95,11 +95,11 @@ class DataDirectory:
         recovery: Recovery | None,
     ) -> None:
         self.found = Directory(Condition.EMPTY)
+        self.seen_files = memory.files
         self._config = config
         self._seams = seams
         self._builder = builder
         self._suspicion = memory.suspicion
-        self._had_files = memory.former is not None
         self._paths = Directories.of(config)
         self._damaged = DamagedFiles(seams.disk, self._paths)
         self._now = asyncio.get_running_loop().time
@@ -134,7 +134,10 @@ class DataDirectory:
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
         self.found = found._replace(state=state, has_lost_record=has_lost_record)
-        self._had_files |= self._lock is not None and not self.found.is_empty
+        if found.condition is Condition.EMPTIED:
+            self.seen_files = SeenFiles.LOST
+        elif self._lock is not None and not found.is_empty:
+            self.seen_files = SeenFiles.PRESENT
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
 
@@ -204,7 +207,8 @@ class DataDirectory:
         if self._damaged.suffixes():
             finding = f"{paths.member} holds only the files that an earlier repair has moved aside"
             return Directory(Condition.DAMAGED, finding=finding)
-        return Directory(Condition.EMPTIED if self._had_files else Condition.EMPTY)
+        is_first_start = self.seen_files is SeenFiles.NEVER
+        return Directory(Condition.EMPTY if is_first_start else Condition.EMPTIED)
 
     async def _read_database(self) -> Description:
         if not self._seams.disk.exists(self._paths.backend):
@@ -233,7 +237,7 @@ class DataDirectory:
 
     def is_taken(self) -> bool:
         """Whether the directory has vanished since this process found files in it."""
-        was_in_use = self._had_files and not self.found.is_empty
+        was_in_use = self.seen_files is SeenFiles.PRESENT
         return was_in_use and not self._seams.disk.exists(self._config.data_dir)
 
     def record_withdrawals(self, withdrawn: set[str]) -> None:
@@ -348,6 +352,7 @@ class DataDirectory:
     async def create(self, joining: MemberIdentity | None, floor: Position) -> Loaded:
         """Create the files of a founder, or of a member that is `joining`."""
         self._lock_new()
+        self.seen_files = SeenFiles.PRESENT
         return await self._builder.load(self._config, joining, floor)
 
     def _lock_new(self) -> None:

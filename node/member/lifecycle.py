@@ -25,7 +25,7 @@ from esker.node.member.build import Builder
 from esker.node.member.data_directory import DataDirectory, identity_in
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Memory, Restart, Shutdown
+from esker.node.member.shutdown import Memory, Restart, SeenFiles, Shutdown
 from esker.node.member.waiting import Waiting
 from esker.node.membership.advice import Advice, advise, finding_of
 from esker.node.membership.by_spec import (
@@ -96,8 +96,7 @@ async def run_member(
             stopped()
             await life.after_removal(member)
     except Restart as restart:
-        if source is not None:
-            restart.memory = msgspec.structs.replace(restart.memory, fence=source.fence)
+        restart.memory = life.complete(restart.memory)
         raise
     finally:
         await life.end()
@@ -238,7 +237,7 @@ class _Lifecycle:
     async def _follow_spec(self) -> None:
         """Raise Restart if the cluster spec has changed, because everything may depend on it.
 
-        That waits while the data directory is gone: a new process would take it for a first start.
+        That waits while the data directory is gone: --auto-tls would recreate it at the start.
         """
         if self._source is not None:
             await self._source.poll()
@@ -364,6 +363,7 @@ class _Lifecycle:
         damage = damage_in(error)
         if damage is None:
             return
+        self._files.seen_files = SeenFiles.LOST
         former = member.lookout.directory().state
         is_alone = len(former.members) == 1
         may_repair = self._survey.flags.may_repair and not is_alone
@@ -418,6 +418,11 @@ class _Lifecycle:
         if not member.parts.replica.leader_changes:
             raise await self._exit(directory, decision, heard)
         log.warning(self._advise(directory, decision, heard).text)
+
+    def complete(self, memory: Memory) -> Memory:
+        """Add what every restart takes along, whatever its reason."""
+        fence = self._source.fence if self._source else None
+        return msgspec.structs.replace(memory, fence=fence, files=self._files.seen_files)
 
     async def end(self) -> None:
         await self._waiting.end()

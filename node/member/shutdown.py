@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from enum import StrEnum
 
 import msgspec
 
@@ -26,17 +27,28 @@ _EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, BootstrapError, CorruptMem
 """Disk, network and data errors. They are logged without a traceback, which would not help."""
 
 
+class SeenFiles(StrEnum):
+    """Whether a process has seen a member's files in its data directory."""
+
+    NEVER = "never"
+    PRESENT = "present"
+    """They were there at its last look, so a missing directory may be about to return."""
+    LOST = "lost"
+    """They were deleted or damaged. Peers may replace them, but a new cluster must not."""
+
+
 class Memory(msgspec.Struct, frozen=True):
     """What a member takes along when it restarts itself.
 
     `suspicion` is damage that the next start may not find. `former` describes its cluster, so that
     it does not found another if its files are gone. `fence` is that of its cluster spec, which the
-    next start may be unable to read.
+    next start may be unable to read. `files` tells a restart from a first start.
     """
 
     suspicion: str = ""
     former: Description | None = None
     fence: str | None = None
+    files: SeenFiles = SeenFiles.NEVER
 
 
 class Restart(Exception):

@@ -79,7 +79,7 @@ class Condition(Enum):
     EMPTIED = auto()
     """It is empty, but this process has seen files in it. Others may soon take their place."""
     TAKEN = auto()
-    """The directory itself has vanished while this process was waiting."""
+    """The directory itself has vanished while this process was waiting or restarting."""
     INTACT = auto()
     RESTORED = auto()
     """It is intact, and no member has run on it since it was restored."""

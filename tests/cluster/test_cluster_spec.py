@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import ssl
@@ -881,6 +882,41 @@ def test_a_changed_spec_does_not_end_the_wait_for_a_moved_directory(
     says(member, "Move it back")
     assert not member.data_dir.exists()
     moved.rename(member.data_dir)
+    wait_whole(managed.cluster)
+
+
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_a_directory_is_moved_while_the_member_restarts(
+    manage, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_waiting: bool
+) -> None:
+    hook = tmp_path / "hooks" / "sitecustomize.py"
+    hook.parent.mkdir()
+    monkeypatch.setenv("PYTHONPATH", str(hook.parent), prepend=os.pathsep)
+    managed = manage(1)
+    (member,) = managed.cluster
+    moved, request = member.directory / "moved", {"restore": member.directory / "missing.db"}
+    if is_waiting:
+        managed.specify(**request)
+        says(member, "cannot restore")
+    hook.write_text(f"import os; os.rename('{member.data_dir}', '{moved}')")
+    managed.specify(**{} if is_waiting else request)
+    says(member, "Move it back")
+    assert not member.data_dir.exists()
+    hook.unlink()
+    managed.specify()
+    moved.rename(member.data_dir)
+    wait_whole(managed.cluster)
+
+
+def test_a_changed_spec_does_not_found_a_cluster_in_an_emptied_directory(manage) -> None:
+    managed = manage(1)
+    (member,) = managed.cluster
+    managed.specify(restore=member.directory / "missing.db")
+    says(member, "cannot restore")
+    moved = (member.data_dir / "member").rename(member.directory / "moved")
+    managed.specify()
+    says(member, "was emptied")
+    moved.rename(member.data_dir / "member")
     wait_whole(managed.cluster)
 
 

@@ -180,6 +180,8 @@ class SimMember:
     def volume(self, volume: Volume) -> None:
         assert self.down, f"{self.name} runs"
         self.disk.root, self.database_file = volume
+        if isinstance(self.failure, Restart):  # Only a new process can have another volume.
+            self.failure.memory = Memory()
 
     def copy_volume(self) -> Volume:
         """What a kill at this instant would leave."""
