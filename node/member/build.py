@@ -51,7 +51,6 @@ from esker.node.storage.bootstrap import (
     MemberIdentity,
     Opened,
     Opener,
-    open_data,
 )
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
@@ -59,7 +58,6 @@ from esker.node.storage.divergence import lost_writes_message, record_divergence
 from esker.node.storage.recovery import Recoveries, SeenRestores
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
-from esker.raft.core.types import Position
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.discovery import Discovery
@@ -138,14 +136,8 @@ class Builder:
             uses_thread=True,
         )
 
-    async def load(
-        self,
-        config: NodeConfig,
-        joining: MemberIdentity | None = None,
-        floor: Position = Position(),
-    ) -> Loaded:
-        """Open or create the data directory; see `open_data`. After an error, it is closed."""
-        opened = await open_data(config, self.opener, joining=joining, floor=floor)
+    async def load(self, opened: Opened) -> Loaded:
+        """Read the replica from open files. After an error, they are closed."""
         try:
             return Loaded(opened, await self._restore(opened))
         except Exception:

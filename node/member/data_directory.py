@@ -17,7 +17,7 @@ from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.member.build import Builder, Loaded
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Memory, SeenFiles
+from esker.node.member.shutdown import Memory, Restart, SeenFiles
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
@@ -32,6 +32,8 @@ from esker.node.storage.bootstrap import (
     is_unused,
     lock_member,
     make_directory,
+    open_data,
+    reopen_data,
 )
 from esker.node.storage.damage import DamagedFiles, damage_in
 from esker.node.storage.divergence import forget_divergence, has_conflicting_log, read_divergence
@@ -75,7 +77,8 @@ async def _in_thread(work: Callable[[Advance], None]) -> None:
 
 
 class DataDirectory:
-    """Locked from `examine` to `close`, if it exists. Methods raise OSError and BootstrapError.
+    """Locked from `examine` to `close`, if it exists. Methods raise OSError and BootstrapError,
+    or Restart if the files are taken away while they are being opened.
 
     - `found`: the result of the last `examine`.
     - `seen_files`: what this process knows of earlier contents, even from before a restart.
@@ -84,6 +87,7 @@ class DataDirectory:
     - `_recovery`: the request in the cluster spec. `is_staged` says that its restore is ready.
     - `_examined`: the fingerprint of the files at the last `examine`.
     - `_seen`: their latest fingerprint, and since when they have had it.
+    - `_folders`: identifies the folders that the last `examine` has opened.
     """
 
     def __init__(
@@ -99,7 +103,7 @@ class DataDirectory:
         self._config = config
         self._seams = seams
         self._builder = builder
-        self._suspicion = memory.suspicion
+        self._suspicion, self._former = memory.suspicion, memory.former
         self._paths = Directories.of(config)
         self._damaged = DamagedFiles(seams.disk, self._paths)
         self._now = asyncio.get_running_loop().time
@@ -111,6 +115,7 @@ class DataDirectory:
         self._recovery, self._recoveries = recovery, builder.recoveries
         self._staged, self.is_staged = StagedRestore(config), False
         self._examined: object = None
+        self._folders: object = None
         self._seen: tuple[object, float] = None, 0.0
         self._recheck_at = 0.0
 
@@ -160,19 +165,36 @@ class DataDirectory:
             return Directory(Condition.RESTORING)
         if not disk.exists(self._paths.wal):
             return await self._without_wal()
+        make_directory(disk, self._paths.member)  # With --wal-dir, the WAL may be all that is left.
+        self._folders = self._seams.identify_folders(config)
         try:
-            self._loaded = await self._builder.load(replace(config, force_new_cluster=False))
+            loaded = await self._load(force=False)
         except Exception as error:
             if damage_in(error) is None:
                 raise
             return Directory(Condition.DAMAGED, await self._read_identity(), str(error))
-        found = self._builder.directory_of(self._loaded)
+        found = self._builder.directory_of(loaded)
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
-        identity, wal_state = self._loaded.opened.identity, self._loaded.opened.wal_state
+        identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
         if identity.is_restored and is_unused(wal_state):
             return found._replace(condition=Condition.RESTORED)
         return found
+
+    async def _load(self, *, force: bool) -> Loaded:
+        config, builder = replace(self._config, force_new_cluster=force), self._builder
+        try:
+            self._loaded = await builder.load(await reopen_data(config, builder.opener))
+        finally:
+            self._check_in_place()
+        return self._loaded
+
+    def _check_in_place(self) -> None:
+        """Whatever was concluded from the files, even an error, is void if they have moved."""
+        if self._seams.identify_folders(self._config) != self._folders:
+            self.seen_files = SeenFiles.PRESENT
+            reason = f"the data in {self._config.data_dir} was moved or deleted during the start"
+            raise Restart(reason, Memory(former=self._former))
 
     def _pending_recovery(self) -> Recovery | None:
         recovery = self._recovery
@@ -275,9 +297,10 @@ class DataDirectory:
 
     async def open(self, *, force: bool) -> Loaded:
         """Hand over the intact files. With `force`, make them a cluster of their own first."""
+        self._check_in_place()
         if force:
             self._unload()
-            self._loaded = await self._builder.load(replace(self._config, force_new_cluster=True))
+            await self._load(force=True)
             forget_divergence(self._seams.disk, self._config)
             self._damaged.remove_marker()
         loaded, self._loaded = self._loaded, None
@@ -353,7 +376,8 @@ class DataDirectory:
         """Create the files of a founder, or of a member that is `joining`."""
         self._lock_new()
         self.seen_files = SeenFiles.PRESENT
-        return await self._builder.load(self._config, joining, floor)
+        opened = await open_data(self._config, self._builder.opener, joining=joining, floor=floor)
+        return await self._builder.load(opened)
 
     def _lock_new(self) -> None:
         if self._lock is None:

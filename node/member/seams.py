@@ -22,7 +22,7 @@ from esker.node.member.waiting import OpenPort, open_waiting_port
 from esker.node.membership.survey import SameAddresses
 from esker.node.runtime.interpreter import settle
 from esker.node.storage.bootstrap import check_snapshot_file
-from esker.node.storage.file_guard import fingerprint, guard_files
+from esker.node.storage.file_guard import fingerprint, guard_files, identify_folders
 from esker.node.storage.peer_snapshot import copy_state
 from esker.raft.core.types import Snapshot
 from esker.raft.net.discovery import Discovery
@@ -59,6 +59,7 @@ class Seams(NamedTuple):
     same_addresses: SameAddresses = same_addresses
     guard_files: Callable[..., Any] = guard_files
     fingerprint: Callable[[NodeConfig], object] = fingerprint
+    identify_folders: Callable[[NodeConfig], object] = identify_folders
     record_times: Callable[[RevisionTimes], Any] = RevisionTimes.run
     port: Callable[[Parts], Any] = ClientPort
     waiting_port: OpenPort = open_waiting_port

@@ -210,10 +210,10 @@ async def open_data(
     The caller must hold `lock_member` if another process might use the directory.
     """
     disk, directories = opener.disk, Directories.of(config)
+    if disk.exists(directories.wal):
+        return await reopen_data(config, opener)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    if disk.exists(directories.wal):
-        return await _reopen(config, opener, directories)
     return _create(config, opener, directories, joining, source=source, floor=floor)
 
 
@@ -310,11 +310,14 @@ def _write_initial_state(
     return identity, WalState(identity.pack(), HardState(FIRST_TERM, 0, FIRST_INDEX), snapshot, [])
 
 
-async def _reopen(config: NodeConfig, opener: Opener, directories: Directories) -> Opened:
+async def reopen_data(config: NodeConfig, opener: Opener) -> Opened:
+    """Like `open_data`, but raises FileNotFoundError if there is no WAL."""
+    directories = Directories.of(config)
     wal, state = opener.wal.open(opener.disk, directories.wal, hit=opener.hit)
     with contextlib.ExitStack() as on_error:
         on_error.callback(wal.close)
         identity = MemberIdentity.unpack(state.metadata)
+        make_directory(opener.disk, directories.backend)
         backend = await opener.verified_backend(directories.backend)
         on_error.callback(_close_quietly, backend)
         snapshotter = opener.snapshotter(directories)

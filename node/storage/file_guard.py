@@ -96,6 +96,14 @@ def fingerprint(config: NodeConfig) -> object:
     return os.path.isdir(config.data_dir), sorted(found)
 
 
+def identify_folders(config: NodeConfig) -> object:
+    """Like `fingerprint`, but it changes only if `member` or the WAL's folder is moved, deleted or
+    replaced, and not with the member's own writes.
+    """
+    directories = Directories.of(config)
+    return _identity(directories.member), _identity(directories.wal)
+
+
 def _identity(path: str) -> tuple[int, int] | None:
     """Return (device, inode), or None if there is no such file. Raises OSError."""
     try:

@@ -885,13 +885,63 @@ def test_a_changed_spec_does_not_end_the_wait_for_a_moved_directory(
     wait_whole(managed.cluster)
 
 
+@pytest.fixture
+def hook(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """Python code that is written to this file runs whenever a member starts or restarts."""
+    path = tmp_path / "hooks" / "sitecustomize.py"
+    path.parent.mkdir()
+    monkeypatch.setenv("PYTHONPATH", str(path.parent), prepend=os.pathsep)
+    return path
+
+
+MOVE_AFTER_STEP = """
+import itertools, os
+from esker.node.member.lifecycle import _Lifecycle
+from esker.node.storage.bootstrap import Opener
+
+os.unlink(__file__)
+step, calls = {step}, itertools.count(1)
+
+async def step_and_move(*arguments):
+    result = await step(*arguments)
+    if next(calls) == {call}:
+        os.rename("{source}", "{target}")
+    return result
+
+{step} = step_and_move
+"""
+
+
+@pytest.mark.parametrize(("folder", "advice"), [("", "Move it back"), ("member", "was emptied")])
+@pytest.mark.parametrize(
+    ("step", "call"),
+    [
+        ("Opener.verified_backend", 1),
+        ("_Lifecycle._is_confirmed", 1),
+        ("Opener.verified_backend", 2),
+    ],
+    ids=["examining", "confirming", "forcing"],
+)
+def test_a_survivor_waits_for_files_that_are_moved_while_it_starts(
+    manage, hook: Path, *, step: str, call: int, folder: str, advice: str
+) -> None:
+    managed = manage(1)
+    (member,) = managed.cluster
+    source, target = member.data_dir / folder, member.directory / "moved"
+    hook.write_text(MOVE_AFTER_STEP.format(step=step, call=call, source=source, target=target))
+    managed.specify(survivor=member.name)
+    says(member, "was moved or deleted")
+    managed.specify()
+    says(member, advice)
+    assert not source.exists()
+    target.rename(source)
+    wait_whole(managed.cluster)
+
+
 @pytest.mark.parametrize("is_waiting", [False, True])
 def test_a_directory_is_moved_while_the_member_restarts(
-    manage, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_waiting: bool
+    manage, hook: Path, is_waiting: bool
 ) -> None:
-    hook = tmp_path / "hooks" / "sitecustomize.py"
-    hook.parent.mkdir()
-    monkeypatch.setenv("PYTHONPATH", str(hook.parent), prepend=os.pathsep)
     managed = manage(1)
     (member,) = managed.cluster
     moved, request = member.directory / "moved", {"restore": member.directory / "missing.db"}

@@ -368,6 +368,7 @@ class SimMember:
             waiting_port=_NoPort.open,
             guard_files=lambda config, opened, fail: asyncio.sleep(0),
             fingerprint=lambda config: None,
+            identify_folders=lambda config: None,
             same_addresses=lambda urls, others: False,
             record_times=lambda times: asyncio.sleep(0),
             settle=lambda: None,
