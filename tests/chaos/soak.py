@@ -21,6 +21,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import mean, median
 
+from esker.raft.wal.wal import RESERVE_BYTES, SEGMENT_BYTES
 from tests.chaos.arena import Arena
 from tests.chaos.faults import MEANWHILE
 from tests.chaos.history import History, Operation
@@ -43,7 +44,7 @@ class Sample:
     """One set of measurements.
 
     `members` maps each name to: private memory, mapped files (which the kernel can reclaim),
-    descriptors, threads and disk usage. Sizes are in KiB.
+    descriptors, threads, and the disk usage of the WAL and of the rest. Sizes are in KiB.
     """
 
     at: float
@@ -73,6 +74,11 @@ LIMITS = (
     Limit("disk", "KiB", 1.25, 16 << 10),
 )
 LATENCY = Limit("p50_ms", "ms", 2.0, 10)
+WAL_MAX_KIB = (RESERVE_BYTES + 4 * SEGMENT_BYTES) >> 10
+"""The WAL grows and shrinks by whole segments, about once an hour, so it has a ceiling instead.
+
+It keeps the segment of the last snapshot, the one before that, the current one and the next.
+"""
 
 
 def sample(arena: Arena, start: float, operations: Sequence[Operation]) -> Sample:
@@ -89,11 +95,12 @@ def measure(member: Member) -> dict[str, int]:
     assert member.process is not None and member.running, f"{member.name} has ended"
     proc = Path(f"/proc/{member.process.pid}")
     status = dict(row.split(":", 1) for row in (proc / "status").read_text().splitlines())
-    blocks = 0
+    blocks = {"disk": 0, "wal": 0}
     for folder, _, names in os.walk(member.data_dir):
+        kind = "wal" if os.path.basename(folder) == "wal" else "disk"
         for name in names:
             try:
-                blocks += os.stat(os.path.join(folder, name)).st_blocks
+                blocks[kind] += os.stat(os.path.join(folder, name)).st_blocks
             except FileNotFoundError:
                 continue
     return {
@@ -101,7 +108,8 @@ def measure(member: Member) -> dict[str, int]:
         "mapped": int(status["RssFile"].split()[0]),
         "threads": int(status["Threads"]),
         "descriptors": len(list((proc / "fd").iterdir())),
-        "disk": blocks // 2,
+        "disk": blocks["disk"] // 2,
+        "wal": blocks["wal"] // 2,
     }
 
 
@@ -160,6 +168,8 @@ def grown(samples: Sequence[Sample]) -> list[str]:
     before, after = samples[quarter : 2 * quarter], samples[-quarter:]
     complaints = [_compare(LATENCY, "clients", before, after, lambda each: each.p50_ms)]
     for name in samples[0].members:
+        if (wal := max(each.members[name]["wal"] for each in samples)) > WAL_MAX_KIB:
+            complaints.append(f"{name}: the WAL grew to {wal} KiB")
         for limit in LIMITS:
             complaints.append(
                 _compare(
@@ -202,7 +212,7 @@ def plot(samples: Sequence[Sample], path: Path) -> bool:
         (
             ("memory", 1024, "memory, MiB"),
             ("descriptors", 1, "descriptors"),
-            ("disk", 1024, "disk, MiB"),
+            ("disk", 1024, "disk without the WAL, MiB"),
         ),
         strict=False,
     ):

@@ -75,7 +75,7 @@ def samples(memory: int) -> list[Sample]:
     return [
         Sample(5.0 * n, 600, 2.0, 9.0, {"n1": {
             "memory": 50_000 + memory * n, "mapped": 17_000,
-            "descriptors": 30 + n % 3, "threads": 6, "disk": 130_000,
+            "descriptors": 30 + n % 3, "threads": 6, "disk": 600, "wal": 128 << 10,
         }})
         for n in range(40)
     ]  # fmt: skip
@@ -85,3 +85,12 @@ def test_growth_is_reported_and_noise_is_not() -> None:
     assert grown(samples(0)) == []
     assert grown(samples(100)) == []
     assert grown(samples(1000)) == ["n1: memory grew from 64500 to 84500 KiB"]
+
+
+def test_the_wal_may_grow_by_a_segment_but_not_without_limit() -> None:
+    found = samples(0)
+    for each in found[-10:]:
+        each.members["n1"]["wal"] = 192 << 10
+    assert grown(found) == []
+    found[-1].members["n1"]["wal"] = 384 << 10
+    assert grown(found) == ["n1: the WAL grew to 393216 KiB"]
