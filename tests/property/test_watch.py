@@ -208,7 +208,7 @@ class Client:
             elif event.prev_kv != true.prev_kv:
                 # Some store from which this watcher read the event was compacted.
                 assert event.prev_kv is None
-                assert last <= self.machine.compacted_most
+                assert event.kv.mod_revision <= self.machine.compacted_most
         reader.next_rev = last + 1
 
     def check_size(self, reader: Reader, response: WatchMessage) -> None:
@@ -439,6 +439,14 @@ class WatchMachine(RuleBasedStateMachine):
         self.watches.check_invariants()
         status = self.watches.status()
         assert status[:3] == (0, 0, 0) and status.pending_events == 0
+
+
+def test_a_batch_that_spans_a_compaction_keeps_its_later_previous_values() -> None:
+    machine, with_prev_kv = WatchMachine(), (False, False, True, False, False)
+    machine.begin(Limits(), [[("put", b"a", b"")]] * 3, [[]])
+    machine.compact(back=1)
+    machine.watch(0, [((b"a", b""), -1, 0, with_prev_kv)])
+    machine.teardown()
 
 
 WatchMachine.TestCase.settings = settings(

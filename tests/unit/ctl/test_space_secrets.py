@@ -100,6 +100,7 @@ def printed(*arguments: str) -> str:
 @given(SECRETS, SHAPES, st.sampled_from(sorted(ENCODINGS)))
 @example("qzxhunter", in_field(in_text("{}"), "reason"), "event")
 @example("qzxhunter", in_list(in_field(in_text("{}"), "name")), "object")
+@example(10**11, as_name, "cbor")
 def test_a_secret_is_in_no_output(
     tmp_path_factory: pytest.TempPathFactory, secret: str | int, shape: Shape, encoding: str
 ) -> None:
@@ -107,7 +108,8 @@ def test_a_secret_is_in_no_output(
     values = [ENCODINGS[encoding](shape(each)) for each in (secret, secret + secret)]  # type: ignore[operator]
     story = Story()
     for number in range(30):
-        story.put(KEY, values[number % 2])
+        # `secret` comes last: only the latest value shows field names, even with --show-secrets.
+        story.put(KEY, values[(number + 1) % 2])
         story.put(f"{KEY}-{number}", values[0])
     source = "--from", story.file(tmp_path_factory.mktemp("secrets") / "db")
     outputs = [
