@@ -8,12 +8,14 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 import pytest
 
-from tests.cluster.client import b64
+from tests.cluster.client import NO_RESPONSE, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.etcd_programs import RECORDINGS, REFERENCE, reference_output
 from tests.cluster.harness import Cluster
@@ -136,14 +138,37 @@ def drop_keys_only_leases(request: dict[str, Any], response: dict[str, Any]) -> 
 
 def test_equal_responses_to_random_requests(new_cluster: NewCluster) -> None:
     def on_etcd() -> str:
+        lines = []
         with new_cluster(1) as etcd:
             etcd[0].command = (REFERENCE.etcd,)
-            return "".join(json.dumps(exchange[2:]) + "\n" for exchange in exchanges(etcd))
+            try:
+                for exchange in exchanges(etcd):
+                    lines.append(json.dumps(exchange[2:]) + "\n")
+            except NO_RESPONSE:  # The comparison ends early if etcd hits the bug in the next test.
+                assert etcd[0].wait_exit() == 2
+                assert re.search(r"(?s)index out of range.*/txn\.put\(", etcd[0].log())
+        return "".join(lines)
 
     assert REFERENCE.etcd or RECORDING.exists(), f"seed {SEED} is not recorded: set ETCD_BIN"
-    expected = map(json.loads, reference_output(RECORDING, on_etcd).splitlines())
-    for path, request, status, response in exchanges(new_cluster(1)):
+    responses = reference_output(RECORDING, on_etcd).splitlines()
+    assert len(responses) == REQUESTS or not RECORDING.exists()
+    expected = map(json.loads, responses)
+    for path, request, status, response in islice(exchanges(new_cluster(1)), len(responses)):
         drop_keys_only_leases(request, response)
         if status != 200:  # Only esker repeats the message, on purpose: see docs/differences.md.
             assert response.pop("error") == response["message"]
         assert [status, response] == next(expected), f"ESKER_SEED={SEED}: {path} {request}"
+
+
+@pytest.mark.parametrize("option", ["ignore_lease", "ignore_value"])
+def test_a_put_keeps_nothing_of_a_key_that_its_transaction_has_deleted(
+    new_cluster: NewCluster, option: str
+) -> None:
+    """etcd 3.7.1 panics. Its check for duplicate keys overlooks a range without an end."""
+    client, key = new_cluster(1).start()[0].client, {"key": b64(b"a")}
+    client.call("lease/grant", {"ID": 7, "TTL": 10_000})
+    client.call("kv/put", key | {"value": b64(b"old"), "lease": 7})
+    delete = {"request_delete_range": key | {"range_end": b64(b"\0")}}
+    client.call("kv/txn", {"success": [delete, {"request_put": key | {option: True}}]})
+    (found,) = client.call("kv/range", key)["kvs"]
+    assert found == key | {"create_revision": "3", "mod_revision": "3", "version": "1"}
