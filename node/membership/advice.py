@@ -479,6 +479,8 @@ def finding_of(config: NodeConfig, directory: Directory, decision: Decision) -> 
             return f"{config.data_dir} belongs to a member that was removed"
     if len(files.members) == 1 and decision.seat:
         return f"{config.data_dir} is a copy from when the cluster had one member"
+    if files.members and not files.origin and decision.seat:
+        return f"{config.data_dir} dates from the first moments of the cluster"
     if own := Cluster(files).get(files.member):
         return f"{config.data_dir} is a copy of the directory of {_describe_member(own)}"
     if seat := decision.seat:

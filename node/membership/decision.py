@@ -514,6 +514,8 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
         return _OPEN  # It has no copy yet, or was removed. Raft takes care of both.
     if copy := _as_copy(flags, directory, heard, own):
         return copy
+    if _has_outlived_peers(flags, files, heard):
+        return _with_unusable_files(flags, directory, heard)
     lists_peer = any(Cluster(files).member_at(urls) for urls in flags.peers.values())
     if _is_stranger(flags, files, own) and own.name and flags.peers and not lists_peer:
         return Decision(Action.EXIT, Reason.FOREIGN, seat=own)
@@ -542,6 +544,23 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
             is_final = other.state.revision > 1 and _has_taken_over(other, files)
             return Decision(Action.WAIT if is_final else Action.OPEN, Reason.RIVAL, other)
     return _OPEN
+
+
+def _has_outlived_peers(flags: Flags, files: Description, heard: Heard) -> bool:
+    """Whether the files have no origin, and all their peers have new IDs by now.
+
+    Such a member trusts only the IDs that it knows (`Peers.learn`), so it could never catch up.
+    """
+    if files.origin or files.has_leader or not (home := _find_home(flags, files, heard)):
+        return False
+    cluster, seat = home
+    peers = [each for each in files.members if files.member != each.ID]
+    return (
+        cluster.has_leader
+        and seat.ID in (files.member, heard.new_id)
+        and any(cluster.heard_at.intersection(peer.peerURLs) for peer in peers)
+        and not any(cluster.get(peer.ID) for peer in peers)
+    )
 
 
 def _has_taken_over(other: Cluster, files: Description) -> bool:

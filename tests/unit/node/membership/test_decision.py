@@ -66,6 +66,28 @@ def test_the_id_of_an_interrupted_repair_is_never_taken() -> None:
     assert decide(flags_of("n3", "existing"), EMPTY, heard_from(state)).action is Action.REPLACE
 
 
+@pytest.mark.parametrize(
+    ("origin", "ids", "has_leader", "action"),
+    [
+        pytest.param(0, (4, 5, N3.ID), True, Action.REPLACE, id="both peers replaced"),
+        pytest.param(0, (4, 5, 6), True, Action.JOIN, id="its offer was taken"),
+        pytest.param(0, (4, 5, 7), True, Action.OPEN, id="no member in common"),
+        pytest.param(0, (4, 5, N3.ID), False, Action.OPEN, id="no leader"),
+        pytest.param(0, (4, N2.ID, N3.ID), True, Action.OPEN, id="one peer is left"),
+        pytest.param(REAL.origin, (4, 5, N3.ID), True, Action.OPEN, id="it has an origin"),
+    ],
+)
+def test_files_without_an_origin_are_replaced_if_they_know_no_peer(
+    origin: int, ids: tuple[int, ...], has_leader: bool, action: Action
+) -> None:
+    files = replace(REAL, index=1, origin=origin, member=N3.ID, has_leader=False)
+    members = [replace(each, ID=number) for each, number in zip(REAL.members, ids, strict=True)]
+    theirs = replace(REAL, members=members, member=ids[0], has_leader=has_leader)
+    heard = heard_from(theirs)._replace(new_id=6)
+    decision = decide(flags_of("n3", "existing"), Directory(Condition.INTACT, files), heard)
+    assert decision.action is action
+
+
 def at_unused_seat(*peers: str, is_learner: bool = False, seconds: float = 0) -> Decision:
     """What n0 decides if its fellow voters are as described. Later ones have longer logs."""
     members = [Member(10 + n, f"n{n}", [url(f"n{n}")]) for n in range(len(peers) + 1)]
