@@ -243,7 +243,8 @@ class Keeper:
         is_replaced_early = "is an older copy" in str(failure) and _is_unnamed(member)
         if is_replaced_early:
             self.damaged(member)
-        damaged = name in self.broken and isinstance(failure, Restart)
+        was_stopping = name in self.stop_requested and "checks the files again" in str(failure)
+        damaged = name in self.broken and (isinstance(failure, Restart) or was_stopping)
         if damaged:
             self.keep_evidence(member)
         reasons = ("has no member", "no member responds", _STALE_FLAG)
