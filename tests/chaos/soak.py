@@ -77,7 +77,8 @@ LATENCY = Limit("p50_ms", "ms", 2.0, 10)
 WAL_MAX_KIB = (RESERVE_BYTES + 4 * SEGMENT_BYTES) >> 10
 """The WAL grows and shrinks by whole segments, about once an hour, so it has a ceiling instead.
 
-It keeps the segment of the last snapshot, the one before that, the current one and the next.
+It keeps the segment of the last snapshot, the one before that, the current one and the next. Only a
+run of many hours could exceed that; `test_the_wal_does_not_fill_its_volume` is the quick check.
 """
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from esker.raft.wal.wal import SEGMENT_BYTES
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import run
 from tests.cluster.harness import Member, wait_until
@@ -92,6 +93,14 @@ def test_a_limit_that_is_too_low_is_rejected(
     member.start()
     assert member.wait_exit() == 1
     assert hint in member.log()
+
+
+def test_the_wal_does_not_fill_its_volume(new_cluster: NewCluster) -> None:
+    member = new_cluster(1, snapshot_count=20).start()[0]
+    value, wal = bytes(1 << 20), member.data_dir / "member/wal"
+    for _ in range(5 * SEGMENT_BYTES // len(value)):
+        member.client.put(b"key", value)
+    wait_until("old segments are deleted", lambda: 0 < len(list(wal.glob("*.wal"))) <= 3)
 
 
 @pytest.mark.parametrize("pattern", [".", "member/wal/*.wal", "member/backend/*/data.mdb"])
