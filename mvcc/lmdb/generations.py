@@ -227,7 +227,8 @@ class Generations:
         names a missing generation, or is absent although a generation has data. No crash can cause
         these, and guessing could lose data.
         """
-        os.makedirs(self.path, mode=0o700, exist_ok=True)
+        if not os.path.isdir(self.path):
+            os.mkdir(self.path, 0o700)  # Not its parents, which somebody may have just moved.
         sync_path(os.path.dirname(os.path.abspath(self.path)))
         number = _current(self.path)
         if number is None:

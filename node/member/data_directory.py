@@ -143,6 +143,8 @@ class DataDirectory:
             self.seen_files = SeenFiles.LOST
         elif self._lock is not None and not found.is_empty:
             self.seen_files = SeenFiles.PRESENT
+        elif found.condition is Condition.DAMAGED and self.seen_files is SeenFiles.NEVER:
+            self.seen_files = SeenFiles.LOST  # Only a WAL in --wal-dir is left.
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
 
@@ -165,7 +167,6 @@ class DataDirectory:
             return Directory(Condition.RESTORING)
         if not disk.exists(self._paths.wal):
             return await self._without_wal()
-        make_directory(disk, self._paths.member)  # With --wal-dir, the WAL may be all that is left.
         self._folders = self._seams.identify_folders(config)
         try:
             loaded = await self._load(force=False)
@@ -344,7 +345,6 @@ class DataDirectory:
             self.is_staged = True
             return
         self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
-        self._lock_new()
         staged.commit(partial(self.record_recovery, record))
         await self.examine()
 
@@ -366,6 +366,7 @@ class DataDirectory:
     def set_aside(self, finding: str, *, has_quorum: bool) -> None:
         """Move any files out of the way. Only a cluster with a quorum makes them dispensable."""
         self._unload()
+        self._lock_new()  # With --wal-dir, the WAL may be all that is left.
         if suffix := self._damaged.move_aside(finding, delete_older=has_quorum):
             log.warning("moved the old files aside", extra={"suffix": suffix, "reason": finding})
         forget_divergence(self._seams.disk, self._config)

@@ -16,6 +16,7 @@ import os
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
+from tempfile import TemporaryDirectory
 
 import msgspec
 
@@ -77,10 +78,13 @@ async def run_member(
     Raises Restart, BootstrapError with advice for the operator, or whatever stopped the member.
     """
     memory = memory or Memory()
+    if memory.files is SeenFiles.PRESENT and (config.auto_tls or config.peer_auto_tls):
+        await _wait_for_certificates(config, seams)
+    config = with_auto_tls(config)
     source = SpecSource(config, memory.fence) if config.cluster_spec else None
     if source is not None:
         config = await _with_spec(config, source)
-    life = _Lifecycle(with_auto_tls(config), seams, shutdown, memory, source)
+    life = _Lifecycle(config, seams, shutdown, memory, source)
     try:
         member = await life.start()
         opened(member)
@@ -100,6 +104,25 @@ async def run_member(
         raise
     finally:
         await life.end()
+
+
+async def _wait_for_certificates(config: NodeConfig, seams: Seams) -> None:
+    """Generating them anew would recreate a data directory that was moved, and block its return.
+
+    Meanwhile, temporary ones let the member respond to probes.
+    """
+    if seams.disk.exists(config.data_dir):
+        return
+    decision = Decision(Action.WAIT, Reason.TAKEN)
+    advice = advise(config, Directory(Condition.TAKEN), decision, Heard(), {})
+    with TemporaryDirectory() as folder:
+        waiting = Waiting(with_auto_tls(replace(config, data_dir=folder)), seams.waiting_port)
+        try:
+            while not seams.disk.exists(config.data_dir):
+                await waiting.report(advice.state, advice.text)
+                await asyncio.sleep(POLL_SECONDS)
+        finally:
+            await waiting.end()
 
 
 async def _with_spec(config: NodeConfig, source: SpecSource) -> NodeConfig:
@@ -237,7 +260,7 @@ class _Lifecycle:
     async def _follow_spec(self) -> None:
         """Raise Restart if the cluster spec has changed, because everything may depend on it.
 
-        That waits while the data directory is gone: --auto-tls would recreate it at the start.
+        That waits while the data directory is gone, because it may hold the certificates.
         """
         if self._source is not None:
             await self._source.poll()

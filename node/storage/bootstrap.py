@@ -317,7 +317,11 @@ async def reopen_data(config: NodeConfig, opener: Opener) -> Opened:
     with contextlib.ExitStack() as on_error:
         on_error.callback(wal.close)
         identity = MemberIdentity.unpack(state.metadata)
-        make_directory(opener.disk, directories.backend)
+        if not opener.disk.exists(directories.backend):  # It may be about to be moved back.
+            raise DataLost(
+                f"the database in {directories.backend} is missing, but there is a WAL in"
+                f" {directories.wal}"
+            )
         backend = await opener.verified_backend(directories.backend)
         on_error.callback(_close_quietly, backend)
         snapshotter = opener.snapshotter(directories)

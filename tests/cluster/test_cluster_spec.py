@@ -11,6 +11,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -939,10 +940,11 @@ def test_a_survivor_waits_for_files_that_are_moved_while_it_starts(
 
 
 @pytest.mark.parametrize("is_waiting", [False, True])
+@pytest.mark.parametrize("auto_tls", ["false", "true"], ids=["plain", "auto-tls"])
 def test_a_directory_is_moved_while_the_member_restarts(
-    manage, hook: Path, is_waiting: bool
+    manage, hook: Path, is_waiting: bool, auto_tls: str
 ) -> None:
-    managed = manage(1)
+    managed = manage(1, auto_tls=auto_tls)
     (member,) = managed.cluster
     moved, request = member.directory / "moved", {"restore": member.directory / "missing.db"}
     if is_waiting:
@@ -952,10 +954,25 @@ def test_a_directory_is_moved_while_the_member_restarts(
     managed.specify(**{} if is_waiting else request)
     says(member, "Move it back")
     assert not member.data_dir.exists()
+    with urlopen(f"{member.client_url}/livez", timeout=10) as response:
+        assert response.status == 200
     hook.unlink()
     managed.specify()
     moved.rename(member.data_dir)
     wait_whole(managed.cluster)
+
+
+def test_a_member_that_has_seen_only_its_wal_founds_no_cluster(manage, tmp_path: Path) -> None:
+    managed = manage(1, wal_dir=tmp_path / "wal")
+    (member,) = managed.cluster
+    member.kill()
+    member.wipe()
+    managed.specify(restore=member.directory / "missing.db")
+    member.start()
+    says(member, "cannot restore")
+    (tmp_path / "wal").rename(tmp_path / "moved")
+    managed.specify()
+    says(member, "was emptied")
 
 
 def test_a_changed_spec_does_not_found_a_cluster_in_an_emptied_directory(manage) -> None:

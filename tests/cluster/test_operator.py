@@ -740,6 +740,20 @@ def test_a_late_volume_is_no_damage(new_cluster: NewCluster, restarts: bool) -> 
     assert [member.id for member in cluster] == ids
 
 
+def test_a_start_with_only_the_wal_creates_nothing(new_cluster: NewCluster, tmp_path: Path) -> None:
+    member = new_cluster(1, wal_dir=tmp_path / "volume").start()[0]
+    write(member, "")
+    member.stop()
+    moved = member.data_dir.rename(tmp_path / "moved")
+    member.start()
+    assert member.wait_exit() == 1
+    says(member, "is missing, but there is a WAL")
+    assert not member.data_dir.exists()
+    moved.rename(member.data_dir)
+    member.start()
+    wait_until("it serves", lambda: has_writes(member))
+
+
 def test_a_bad_read_under_two_running_members_passes(filled: Cluster) -> None:
     *two, third = filled
     for member in two:

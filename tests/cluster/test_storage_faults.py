@@ -274,7 +274,7 @@ ERRORS: dict[str, tuple[Callable[[Member], Path], list[str]]] = {
     "deleted log": (FAULTS["deleted log"], ["member/backend"]),
     "empty log": (rewrite(segment, lambda _: b""), ["offset 0"]),
     "gap in the log": (skip_segments, ["the segment before it is missing"]),
-    "deleted backend": (delete_backend, ["older than the WAL", "from a backup"]),
+    "deleted backend": (delete_backend, ["is missing, but there is a WAL", "from a backup"]),
     "random meta pages": (randomize(lambda number, _: number < 2), []),
     "random other pages": (randomize(lambda number, _: number >= 2), []),
     "random rows": (randomize(lambda _, page: b"BALANCE" in page), []),

@@ -93,6 +93,7 @@ class LmdbRig:
     """A queue stands in for the event loop, so the test decides when the writer's reports run."""
 
     def __init__(self, path: Path, **options: object) -> None:
+        path.mkdir(parents=True, exist_ok=True)
         self.path = path / "backend"
         self.options = options
         self.now = 0.0

@@ -73,6 +73,19 @@ async def test_wal_may_be_on_a_separate_disk(name: str, tmp_path: Path) -> None:
         close(await open_data(load(flags, {}), opener(OsDisk()), joining=None))
 
 
+async def test_reopening_does_not_recreate_a_directory_that_was_moved(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    config = load([f"--data-dir={data}", f"--wal-dir={tmp_path / 'logs'}"], {})
+    close(await open_data(config, opener(OsDisk()), joining=None))
+    data.rename(tmp_path / "moved")
+    with pytest.raises(DataLost, match="is missing"):
+        await open_data(config, opener(OsDisk()), joining=None)
+    assert not data.exists()
+    with pytest.raises(FileNotFoundError):
+        open_backend(Directories.of(config).backend)
+    assert not data.exists()
+
+
 def files_below(path: Path) -> list[Path]:
     return [found for found in path.rglob("*") if found.is_file()]
 
