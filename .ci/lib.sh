@@ -122,8 +122,9 @@ install_gate_tools() {
 }
 
 # The C compiler builds the library that injects disk faults, and Prometheus runs the alerts.
+# etcd writes the files that the adoption tests start from.
 install_system_tools() {
-    install_compiler || return
+    install_compiler && install_etcd || return
     hash prometheus promtool 2>/dev/null || ! can_install || install_prometheus
 }
 
