@@ -14,6 +14,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from tempfile import TemporaryDirectory
@@ -115,14 +116,18 @@ async def _wait_for_certificates(config: NodeConfig, seams: Seams) -> None:
         return
     decision = Decision(Action.WAIT, Reason.TAKEN)
     advice = advise(config, Directory(Condition.TAKEN), decision, Heard(), {})
-    with TemporaryDirectory() as folder:
-        waiting = Waiting(with_auto_tls(replace(config, data_dir=folder)), seams.waiting_port)
+    async with AsyncExitStack() as stack:
+        waiting = None
         try:
-            while not seams.disk.exists(config.data_dir):
+            temporary = replace(config, data_dir=stack.enter_context(TemporaryDirectory()))
+            waiting = Waiting(with_auto_tls(temporary), seams.waiting_port)
+            stack.push_async_callback(waiting.end)
+        except OSError as error:  # After an exit, the next start would found an empty cluster.
+            log.warning(f"waiting with closed ports. {advice.text}", extra={"reason": str(error)})
+        while not seams.disk.exists(config.data_dir):
+            if waiting is not None:
                 await waiting.report(advice.state, advice.text)
-                await asyncio.sleep(POLL_SECONDS)
-        finally:
-            await waiting.end()
+            await asyncio.sleep(POLL_SECONDS)
 
 
 async def _with_spec(config: NodeConfig, source: SpecSource) -> NodeConfig:

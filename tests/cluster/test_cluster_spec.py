@@ -962,6 +962,21 @@ def test_a_directory_is_moved_while_the_member_restarts(
     wait_whole(managed.cluster)
 
 
+def test_a_moved_directory_is_awaited_without_a_temporary_one(manage, hook: Path) -> None:
+    managed = manage(1, auto_tls="true")
+    (member,) = managed.cluster
+    moved = member.directory / "moved"
+    hook.write_text(
+        f"import os, tempfile; os.unlink(__file__); os.rename('{member.data_dir}', '{moved}')\n"
+        f"tempfile.tempdir = '{member.directory / 'missing'}'"
+    )
+    managed.specify(restore=member.directory / "missing.db")
+    says(member, "Move it back")
+    managed.specify()
+    moved.rename(member.data_dir)
+    wait_whole(managed.cluster)
+
+
 def test_a_member_that_has_seen_only_its_wal_founds_no_cluster(manage, tmp_path: Path) -> None:
     managed = manage(1, wal_dir=tmp_path / "wal")
     (member,) = managed.cluster
