@@ -32,7 +32,7 @@ from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.lookout import Lookout
 from esker.node.membership.peers import Description, Peers, description_of
-from esker.node.membership.publish import publish
+from esker.node.membership.publish import first_origin, publish
 from esker.node.membership.repair import Repairs
 from esker.node.membership.scaling import Scaling
 from esker.node.membership.spec import SpecSource
@@ -80,10 +80,11 @@ _MAP_BYTES_MAX = 16 << 40
 
 
 class Loaded(NamedTuple):
-    """An open data directory, and the state in it."""
+    """An open data directory, and the state in it. For `logged_origin`, see `Directory`."""
 
     opened: Opened
     replica: Replica
+    logged_origin: int
 
 
 def _unhandled(
@@ -139,19 +140,23 @@ class Builder:
     async def load(self, opened: Opened) -> Loaded:
         """Read the replica from open files. After an error, they are closed."""
         try:
-            return Loaded(opened, await self._restore(opened))
+            replica = await self._restore(opened)
+            unapplied = (e for e in opened.wal_state.entries if e.index > replica.applied_index)
+            has_origin = replica.applier.members.origin
+            return Loaded(opened, replica, 0 if has_origin else first_origin(unapplied))
         except Exception:
             opened.close()
             raise
 
     def directory_of(self, loaded: Loaded, driver: RaftDriver | None = None) -> Directory:
         """What the data directory holds at present. Pass the `driver` once there is one."""
-        opened, replica = loaded
+        opened, replica, logged_origin = loaded
         position = (driver or opened.wal_state).position()
         state = self.with_records(description_of(replica, opened.identity, self.process, position))
         if self._source and (spec := self._source.current):
             state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
-        return Directory(Condition.INTACT, state, removed=replica.applier.members.removed())
+        removed = replica.applier.members.removed()
+        return Directory(Condition.INTACT, state, removed=removed, logged_origin=logged_origin)
 
     def with_records(self, state: Description) -> Description:
         """Return a copy of `state` that has what this member has recorded about recoveries."""
@@ -174,7 +179,7 @@ class Builder:
     ) -> RunningMember:
         """`heard` is what the member has heard while starting. For `alert`, see `Lookout`."""
         config, seams, sockets = self._config, self._seams, self._sockets
-        opened, replica = loaded
+        opened, replica = loaded.opened, loaded.replica
         step_down = StepDown(config, self._shutdown)
 
         def directory() -> Directory:

@@ -514,7 +514,7 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
         return _OPEN  # It has no copy yet, or was removed. Raft takes care of both.
     if copy := _as_copy(flags, directory, heard, own):
         return copy
-    if _has_outlived_peers(flags, files, heard):
+    if flags.may_repair and _has_outlived_peers(flags, directory, heard):
         return _with_unusable_files(flags, directory, heard)
     lists_peer = any(Cluster(files).member_at(urls) for urls in flags.peers.values())
     if _is_stranger(flags, files, own) and own.name and flags.peers and not lists_peer:
@@ -546,17 +546,19 @@ def _with_intact_files(flags: Flags, directory: Directory, heard: Heard) -> Deci
     return _OPEN
 
 
-def _has_outlived_peers(flags: Flags, files: Description, heard: Heard) -> bool:
+def _has_outlived_peers(flags: Flags, directory: Directory, heard: Heard) -> bool:
     """Whether the files have no origin, and all their peers have new IDs by now.
 
-    Such a member trusts only the IDs that it knows (`Peers.learn`), so it could never catch up.
+    Such a member trusts only the IDs that it knows (`Peers.learn`), so it may never catch up.
     """
+    files = directory.state
     if files.origin or files.has_leader or not (home := _find_home(flags, files, heard)):
         return False
     cluster, seat = home
     peers = [each for each in files.members if files.member != each.ID]
     return (
         cluster.has_leader
+        and directory.logged_origin in (0, cluster.state.origin)
         and seat.ID in (files.member, heard.new_id)
         and any(cluster.heard_at.intersection(peer.peerURLs) for peer in peers)
         and not any(cluster.get(peer.ID) for peer in peers)

@@ -99,7 +99,8 @@ class Directory(NamedTuple):
 
     `state` has as much as could be read, and zeros otherwise. `finding` says what is wrong.
     `removed` lists the IDs of former members. With `has_lost_record`, `state.recoveries` may lack
-    requests that were carried out.
+    requests that were carried out. If the database had no origin when it was opened,
+    `logged_origin` is the one in the WAL, if any, which may not be committed.
     """
 
     condition: Condition
@@ -107,6 +108,7 @@ class Directory(NamedTuple):
     finding: str = ""
     removed: Collection[int] = ()
     has_lost_record: bool = False
+    logged_origin: int = 0
 
     @property
     def is_empty(self) -> bool:

@@ -4,19 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from esker.node.api import errors
 from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.apply.requests import decode
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
-from esker.raft.core.types import NONE
+from esker.raft.core.types import NONE, Entry, EntryType
 from esker.raft.core.versions import PROTOCOL_VERSION
 
 log = logging.getLogger("esker.member")
 
 _RETRY_SECONDS = 0.05
+
+
+def first_origin(entries: Iterable[Entry]) -> int:
+    """The origin that `entries` would give a cluster without one, or 0.
+
+    Raises ValueError if this version cannot decode an entry.
+    """
+    for entry in entries:
+        if entry.type == EntryType.NORMAL and entry.data:
+            _, request = decode(entry.data)
+            if isinstance(request, MemberAttributesRequest) and request.origin:
+                return request.origin
+    return 0
 
 
 async def publish(

@@ -84,8 +84,12 @@ def test_files_without_an_origin_are_replaced_if_they_know_no_peer(
     members = [replace(each, ID=number) for each, number in zip(REAL.members, ids, strict=True)]
     theirs = replace(REAL, members=members, member=ids[0], has_leader=has_leader)
     heard = heard_from(theirs)._replace(new_id=6)
-    decision = decide(flags_of("n3", "existing"), Directory(Condition.INTACT, files), heard)
-    assert decision.action is action
+    flags, directory = flags_of("n3", "existing"), Directory(Condition.INTACT, files)
+    assert decide(flags, directory, heard).action is action
+    assert decide(flags, directory._replace(logged_origin=REAL.origin), heard).action is action
+    other_history = directory._replace(logged_origin=REAL.origin + 1)
+    assert decide(flags, other_history, heard).action is Action.OPEN
+    assert decide(flags._replace(may_repair=False), directory, heard).action is Action.OPEN
 
 
 def at_unused_seat(*peers: str, is_learner: bool = False, seconds: float = 0) -> Decision:
