@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from esker.client import Client, Unavailable, connect
+from esker.client import Client, Unavailable, connect, leases
 from esker.client import messages as m
 from tests.unit.client.stub_server import Abort, StubServer
 from tests.unit.client.test_retry import until
@@ -35,13 +35,15 @@ async def test_a_cancellation_does_not_cancel_the_revocation(
 async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
     server: StubServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Writes time out although they are applied, while renewals need no disk and succeed."""
+    """Writes time out although they are applied, while the lease stays valid."""
+    # The TTL of 1 s only bounds the retries. The lease lasts a minute without a renewal.
+    monkeypatch.setattr(leases, "_TRUSTED_SHARE", 60)
+    monkeypatch.setattr(leases, "_RENEWALS_PER_TTL", 1 / 60)
 
     def play(_script: object, _requests: object, context: object) -> object:
         request = server.requests[-1]
         script = {
             m.LeaseGrantRequest: m.LeaseGrantResponse(1, 7, 1),
-            m.LeaseKeepAliveRequest: m.LeaseKeepAliveResponse(1, 7, 1),
             m.LeaseRevokeRequest: b"",
         }.get(type(request), Abort(14, "etcdserver: request timed out"))
         return StubServer._play(server, [script], iter(()), context)
