@@ -187,7 +187,7 @@ class Members:
     - `origin`: a random number that tells those two clusters apart; members with different origins
       reject each other. Otherwise an old member with a longer log could win an election, and writes
       that the new cluster has acknowledged would be lost. It is 0 until the first member publishes
-      its name. See also `new_origin`.
+      its name, unless the cluster was adopted. See also `new_origin`.
     - `ancestor`: if this cluster was forced or restored, the origin of the one that it continues,
       through any number of recoveries. It is 0 otherwise, and if the snapshot does not say.
     - `former_urls`: the peer URLs of the cluster that this one was forced or restored from. A
@@ -264,17 +264,29 @@ class Members:
             self._put_restore(urls_of(first), NOT_STARTED)
 
     def adopt(
-        self, cluster_id: int, members: Sequence[Member], removed: set[int], last: tuple[int, int]
+        self,
+        cluster_id: int,
+        members: Sequence[Member],
+        removed: set[int],
+        last: tuple[int, int],
+        origin: int,
     ) -> None:
         """Continue an etcd cluster whose log ends at `last`. `members` are sorted by ID.
 
         They lose their names, because a name says that an esker process has used the member's ID.
+        The origin cannot wait for the log: without it, this data would pass for that of any cluster
+        with the same flags, and etcd's term and index could win an election there.
         """
         self._begin(cluster_id, [msgspec.structs.replace(each, name="") for each in members])
         self._removed, self.adopted = set(removed), last
         for number in sorted(removed):
             self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
         self._backend.put(CLUSTER, ADOPTED, _ENCODE(last))
+        self._put_origin(origin)
+
+    def _put_origin(self, origin: int) -> None:
+        self.origin = origin
+        self._backend.put(CLUSTER, ORIGIN, id_key(origin))
 
     def _begin(self, cluster_id: int, first: Sequence[Member]) -> None:
         assert not self._members and not self._removed, "bootstrap of a store that has members"
@@ -415,8 +427,7 @@ class Members:
         self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
         self._put_start(current.peerURLs, request.origin)
         if request.origin and not self.origin:
-            self.origin = request.origin
-            self._backend.put(CLUSTER, ORIGIN, id_key(self.origin))
+            self._put_origin(request.origin)
         if first := [url for url in current.peerURLs if self.restored_at.get(url) == NOT_STARTED]:
             self._put_restore(first, self.origin)
         self._changed()

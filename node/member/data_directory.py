@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from esker.mvcc.errors import CorruptionError
-from esker.node.apply.members import Members
+from esker.node.apply.members import Members, new_origin
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.member.build import Builder, Loaded
@@ -59,7 +59,9 @@ def identity_in(decision: Decision) -> MemberIdentity:
     assert decision.cluster is not None and decision.seat is not None
     state = decision.cluster.state
     peers = [(member.ID, member.peerURLs) for member in state.members]
-    return MemberIdentity(decision.seat.ID, state.cluster, state.token, peers, state.source)
+    return MemberIdentity(
+        decision.seat.ID, state.cluster, state.token, peers, state.source, origin=state.origin
+    )
 
 
 async def _in_thread(work: Callable[[Advance], None]) -> None:
@@ -325,7 +327,8 @@ class DataDirectory:
             self._adoption.prepare_join(self._etcd, joining, cluster.state.members)
         else:
             log.info("converting etcd's database", extra={"file": self._etcd.database})
-            await _in_thread(partial(self._adoption.prepare_conversion, self._etcd, term))
+            origin = new_origin(self._seams.wall_clock(), self._seams.jitter)
+            await _in_thread(partial(self._adoption.prepare_conversion, self._etcd, term, origin))
         self._prepared = joining, term
 
     async def restore(self, recovery: Recovery, record: Record, revision: int) -> None:

@@ -217,6 +217,7 @@ class Peers:
         self._description = description
         self._members = members
         self._own = identity.member_id
+        self._joined_origin = identity.origin
         self._applied = applied
         self._removed_by_log = removed_by_log
         self._newer = Description(0, [Member(ID, peerURLs=urls) for ID, urls in identity.peers])
@@ -255,7 +256,8 @@ class Peers:
         if not description:
             return
         newer, own = read_description(description), self._members.origin
-        if newer.origin and own and newer.origin != own:
+        expected = own if self._members.list() else self._joined_origin
+        if newer.origin and expected and newer.origin != expected:
             raise ValueError(
                 "belongs to another cluster, which was started with the same URLs and token"
             )

@@ -163,7 +163,9 @@ class Adoption:
 
     # -- prepare
 
-    def prepare_conversion(self, found: EtcdDirectory, term: int, advance: Advance) -> None:
+    def prepare_conversion(
+        self, found: EtcdDirectory, term: int, origin: int, advance: Advance
+    ) -> None:
         """Build a member that has etcd's data, as of an entry of the new `term`."""
         token = self._config.initial_cluster_token
         voters = [each for each in found.members if not each.isLearner]
@@ -173,7 +175,7 @@ class Adoption:
             with first_generation(self._staged.backend) as path:
                 to_esker(found.database, path, advance, without=(CLUSTER, MEMBERS))
             self._hit("adopt.after_convert")
-            first = self._complete_database(found, term, os.path.getsize(path))
+            first = self._complete_database(found, term, origin, os.path.getsize(path))
             self._hit("adopt.after_replay")
             identity = MemberIdentity(found.member, found.cluster, token, [])
             with closing(Wal.create(self._disk, self._staged.wal, identity.pack())) as wal:
@@ -200,7 +202,9 @@ class Adoption:
             self._discard_stage()  # etcd may need the space.
             raise
 
-    def _complete_database(self, found: EtcdDirectory, term: int, size: int) -> Snapshot:
+    def _complete_database(
+        self, found: EtcdDirectory, term: int, origin: int, size: int
+    ) -> Snapshot:
         """Verify the converted database as a start does, and add the log's tail and the members."""
         backend = LmdbBackend(
             self._staged.backend,
@@ -218,7 +222,9 @@ class Adoption:
             for alarm in applier.alarms.get():  # As under etcd, only an operator clears them.
                 applier.alarms.deactivate(alarm.memberID, alarm.alarm)
                 applier.alarms.activate(alarm.memberID, alarm.alarm, by_operator=True)
-            applier.members.adopt(found.cluster, found.members, found.removed, found.progress.last)
+            applier.members.adopt(
+                found.cluster, found.members, found.removed, found.progress.last, origin
+            )
             first = Snapshot(found.progress.last_index + 1, term, applier.members.conf_state)
             backend.end_entries(first.index, first.term)
         log.info(

@@ -64,10 +64,10 @@ class DataLost(BootstrapError):
 class MemberIdentity(NamedTuple):
     """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
-    `peers` is used only when joining a running cluster. It lists the discovered members as (ID,
-    peer URLs), and stands in for the member list until the first snapshot arrives. `source` is the
-    digest of the snapshot that the cluster was restored from, if any. `floor` is how far the peers
-    had come when this directory was created (`raft.core.config.Config.floor`).
+    `peers` and `origin` are used only when joining a running cluster. They are the discovered
+    members, as (ID, peer URLs), and their origin, and count until the first snapshot arrives.
+    `source` is the digest of the snapshot that the cluster was restored from, if any. `floor` is
+    how far the peers had come when this directory was created (`raft.core.config.Config.floor`).
     """
 
     member_id: int
@@ -76,6 +76,7 @@ class MemberIdentity(NamedTuple):
     peers: list[tuple[int, list[str]]]
     source: str = ""
     floor: Position = Position()
+    origin: int = 0
 
     @property
     def is_restored(self) -> bool:

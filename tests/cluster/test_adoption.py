@@ -391,19 +391,88 @@ def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) ->
     wait_until("it has a copy", lambda: b"color" in served(late.client, serializable=True))
 
 
+def switch_until_converted(cluster: Cluster) -> Member:
+    """Return the converting member. It sends no copy, so nothing is committed."""
+    kill(cluster.running())
+    for member in cluster:
+        member.command = COMMAND
+        member.start(failpoints="snapshot.before_copy=sleep(60000)")
+    for member in cluster:
+        says(member, "To go back to etcd")
+    (found,) = (member for member in cluster if "converted etcd's database" in member.log())
+    return found
+
+
+def test_freshly_converted_files_do_not_overwrite_a_new_cluster(new_cluster: NewCluster) -> None:
+    """The same flags give it the same IDs, and etcd's log would win an election there."""
+    cluster = started(new_cluster(), ANY_ETCD)
+    for _ in range(50):
+        cluster[0].client.put(b"color", b"red")
+    late = switch_until_converted(cluster)
+    others = [member for member in cluster if member is not late]
+    kill(cluster)
+    volume = late.data_dir.rename(late.directory / "volume")
+    for member in others:
+        member.wipe()
+    cluster.start()[0].client.put(b"color", b"blue")
+    assert has_color(cluster, "blue")
+    for member in cluster:
+        member.stop()
+    late.data_dir = volume
+    late.start()
+    others[0].start()
+    says(others[0], "belongs to another cluster")
+    others[1].start()
+    for member in others:
+        member.wait_healthy()
+        assert served(member.client)[b"color"].value == b"blue"
+    says(late, "waiting for another cluster")
+    kill(others)
+    for member in others:
+        member.wipe()
+        member.start()
+    assert has_color(cluster)
+
+
+@pytest.mark.parametrize("has_converted", [True, False], ids=["converted", "empty"])
+def test_a_volume_from_an_abandoned_restore_stays_out(
+    new_cluster: NewCluster, has_converted: bool
+) -> None:
+    """etcd's tool gives every restore the same IDs and the same log, whatever its data."""
+    source, cluster = killed_etcd(new_cluster).start()[0], new_cluster()
+    restore_into(cluster, save(source), ANY_ETCD.etcdutl)
+    converted = switch_until_converted(cluster)
+    kill(cluster)
+    late = next(member for member in cluster if (member is converted) == has_converted)
+    volume = late.data_dir.rename(late.directory / "volume")
+    source.client.put(b"color", b"blue")
+    restore_into(cluster, save(source), ANY_ETCD.etcdutl)
+    assert has_color(cluster.start(), "blue")
+    late.stop()
+    late.data_dir = volume
+    late.start()
+    says(late, "another cluster")
+    late.kill()
+    late.wipe()
+    assert has_color(cluster.start(), "blue")
+
+
+def test_a_member_is_wiped_before_it_gets_a_copy(new_cluster: NewCluster) -> None:
+    cluster = started(new_cluster(), ANY_ETCD)
+    cluster[0].client.put(b"color", b"red")
+    converted = switch_until_converted(cluster)
+    kill(cluster)
+    next(member for member in cluster if member is not converted).wipe()
+    assert has_color(cluster.start())
+
+
 @on_each_etcd
 def test_the_converting_member_is_lost_before_it_sends_a_copy(
     new_cluster: NewCluster, etcd: Programs
 ) -> None:
     cluster = started(new_cluster(), etcd)
     cluster[0].client.put(b"color", b"red")
-    kill(cluster)
-    for member in cluster:
-        member.command = COMMAND
-        member.start(failpoints="snapshot.before_copy=sleep(60000)")
-    for member in cluster:
-        says(member, "To go back to etcd")
-    (lost,) = (member for member in cluster if "converted etcd's database" in member.log())
+    lost = switch_until_converted(cluster)
     lost.kill()
     cluster.members.remove(lost)
     for member in cluster:

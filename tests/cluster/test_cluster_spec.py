@@ -11,7 +11,6 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
@@ -954,7 +953,7 @@ def test_a_directory_is_moved_while_the_member_restarts(
     managed.specify(**{} if is_waiting else request)
     says(member, "Move it back")
     assert not member.data_dir.exists()
-    with urlopen(f"{member.client_url}/livez", timeout=10) as response:
+    with urllib.request.urlopen(f"{member.client_url}/livez", timeout=10) as response:
         assert response.status == 200
     hook.unlink()
     managed.specify()

@@ -41,7 +41,7 @@ class Stage:
             self.applied = 10
         self.peers = Peers(
             self.members,
-            MemberIdentity(1, 5, "token", found if joins else []),
+            MemberIdentity(1, 5, "token", found if joins else [], origin=origin),
             lambda: self.applied,
             description=lambda: Description(self.applied, self.members.list(), origin),
             lineage=self.lineage,
@@ -125,6 +125,14 @@ def test_joining_member_starts_with_the_discovered_peers() -> None:
     stage.applied = 20
     stage.members.restore()
     assert stage.known == {4}
+
+
+def test_joining_member_rejects_another_cluster_before_it_has_a_copy() -> None:
+    """With its empty log, it would vote for any candidate there."""
+    stage = Stage(joins=True)
+    stage.peers.learn(2, describe(20, *ALL, origin=ORIGIN))
+    with pytest.raises(ValueError, match="belongs to another cluster"):
+        stage.peers.learn(2, describe(20, *ALL, origin=ORIGIN + 1))
 
 
 def test_moved_member_is_tried_at_both_urls() -> None:
