@@ -258,9 +258,12 @@ class Peers:
         newer, own = read_description(description), self._members.origin
         expected = own if self._members.list() else self._joined_origin
         if newer.origin and expected and newer.origin != expected:
-            raise ValueError(
-                "belongs to another cluster, which was started with the same URLs and token"
+            problem = "belongs to another cluster, which was started with the same URLs and token"
+            advice = (
+                ". This member has no data from its own cluster yet. To join the other one instead,"
+                " stop this member, move its data directory and any --wal-dir away, and start it"
             )
+            raise ValueError(problem if own else problem + advice)
         if not own and self._members.list() and sender not in self.peers:
             return
         if newer.origin == own:

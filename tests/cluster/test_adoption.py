@@ -451,7 +451,7 @@ def test_a_volume_from_an_abandoned_restore_stays_out(
     late.stop()
     late.data_dir = volume
     late.start()
-    says(late, "another cluster")
+    says(late, "another cluster" if has_converted else "move its data directory")
     late.kill()
     late.wipe()
     assert has_color(cluster.start(), "blue")
