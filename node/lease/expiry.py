@@ -10,6 +10,8 @@ leader periodically checkpoints their remaining TTL to the log.
 
 A newer leader may have renewed a lease that this member considers expired. Every entry that expires
 or shortens a lease therefore carries its proposer's term, and has no effect in any other term.
+Such an entry names the lease by its ID, which a client may reuse, so the leader appends none behind
+a grant that does so.
 
 A beat is the check for expired leases, which runs 20 times a second.
 """
@@ -26,9 +28,9 @@ from prometheus_client.core import CounterMetricFamily
 from esker.mvcc.steps import LongWork
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.node.apply.lease_expiry import LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
-from esker.node.apply.requests import CLUSTER
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
@@ -243,10 +245,11 @@ class LeaseClock(Feature):
         term = self.term
 
         def proved(error: object) -> None:
+            reused = self._reused_ids()
             for number in found:
-                confirmed = error is None and term == self.term
+                confirmed = error is None and term == self.term and number not in reused
                 if confirmed and self.expiry.standing(number, self.now()) is Standing.EXPIRED:
-                    self._consensus.propose(LeaseExpireRequest(number, term), revoked, CLUSTER)
+                    self._consensus.propose_now(LeaseExpireRequest(number, term), revoked)
                 else:
                     self._revoking -= 1
 
@@ -270,10 +273,25 @@ class LeaseClock(Feature):
             if isinstance(result, Exception):
                 log.debug("failed to checkpoint leases", extra={"error": repr(result)})
 
-        checkpoints = self.expiry.checkpoints(now, _CHECKPOINTS_MAX)
-        if checkpoints:
-            request = LeaseCheckpointRequest(checkpoints, self.term)
-            self._consensus.propose(request, written, CLUSTER)
+        if due := self.expiry.checkpoints(now, _CHECKPOINTS_MAX):
+            reused = self._reused_ids()
+            checkpoints = [each for each in due if each.ID not in reused]
+            self._consensus.propose_now(LeaseCheckpointRequest(checkpoints, self.term), written)
+
+    def _reused_ids(self) -> set[int]:
+        """The IDs that the unapplied part of the log revokes and then grants again.
+
+        A grant alone will fail, and a client that keeps trying must not keep the old lease alive.
+        """
+        revoked, reused = set[int](), set[int]()
+        types = LeaseRevokeRequest, LeaseExpireRequest, LeaseGrantRequest
+        for request in self._consensus.unapplied(*types):
+            assert isinstance(request, types)
+            if not isinstance(request, LeaseGrantRequest):
+                revoked.add(request.ID)
+            elif request.ID in revoked:
+                reused.add(request.ID)
+        return reused
 
     # -- renewal
 

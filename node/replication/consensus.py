@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest
-from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, encode
+from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, decode, encode, type_of
 from esker.node.auth.access import AccessControl
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.admission import Admission, added_bytes
@@ -66,6 +66,10 @@ class Driver(Protocol):
     def commit_index(self) -> int: ...
 
     def propose(self, data: bytes, request_id: int) -> None: ...
+
+    def propose_now(self, data: bytes) -> None: ...
+
+    def unapplied(self) -> list[bytes]: ...
 
     def propose_conf_change(self, change: ConfChange) -> None: ...
 
@@ -203,8 +207,7 @@ class Consensus(Feature):
         if caller is not None and caller.user:
             done = self._retry_on_auth_change(request, done, caller)
         self._proposals.register(request_id, request, done, deadline, call, size=size)
-        if self._proposals.holding:
-            # Keep the order: a stale lease checkpoint must not follow the renewal that clears it.
+        if self._proposals.holding:  # Keep the order.
             self._proposals.hold(request_id, data)
         elif self._submit(request_id, data):
             return None
@@ -254,6 +257,27 @@ class Consensus(Feature):
         finally:
             if withdraw is not None:
                 withdraw()
+
+    def propose_now(self, request: Request, done: Done) -> None:
+        """Propose a leader's own request, which is valid only directly after `unapplied()`.
+
+        It is never held for later. If Raft drops it, `done` gets NotLeader.
+        """
+        if error := self._unavailable(request):
+            done(error)
+            return
+        request_id = self.request_id()
+        try:
+            self._driver.propose_now(encode(request_id, request, CLUSTER))
+        except ProposalDropped:
+            done(errors.NotLeader())
+            return
+        deadline = self._loop.time() + self.request_timeout
+        self._proposals.register(request_id, request, done, deadline)
+
+    def unapplied(self, *types: type[Request]) -> list[Request]:
+        """The requests of these types that are in the log but not applied yet, oldest first."""
+        return [decode(data)[1] for data in self._driver.unapplied() if type_of(data) in types]
 
     def linearizable(self, done: Done) -> None:
         """Call `done(None)` once a local read is linearizable, or `done(error)`."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -21,7 +22,7 @@ from esker.raft.core.conf_change import ConfChange, encode_conf_change
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import NONE, ConfState, Position, Role, Snapshot
+from esker.raft.core.types import NONE, ConfState, EntryType, Position, Role, Snapshot
 from esker.raft.driver.applying import Applying
 from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.config import DriverConfig
@@ -185,6 +186,23 @@ class RaftDriver:
         if self._handler.leader == NONE or not self._runner.running:
             raise ProposalDropped("no leader is known")
         self._handler.propose(data, request_id)
+
+    def propose_now(self, data: bytes) -> None:
+        """Propose `data` without batching, so that on a leader it directly follows `unapplied()`.
+
+        Raises ProposalDropped if nothing was proposed.
+        """
+        if not self._runner.running:
+            raise ProposalDropped("the driver has stopped")
+        self._node.propose([data])
+        self._runner.wake()
+
+    def unapplied(self) -> list[bytes]:
+        """The proposals in the log that are not applied yet, committed or not, oldest first."""
+        log = self._node.raft.log
+        first = max(self._applying.applied + 1, log.first_index())
+        entries = log.entries(first, log.last_index() + 1, sys.maxsize)
+        return [each.data for each in entries if each.type == EntryType.NORMAL and each.data]
 
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a configuration change.

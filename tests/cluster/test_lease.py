@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.cluster.client import NO_RESPONSE, ApiError, Client, prefix_end
+from tests.cluster.conftest import NewCluster
 from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, wait_until
 
@@ -277,3 +278,17 @@ def test_without_a_quorum_nothing_is_renewed_or_revoked(new_cluster: Any) -> Non
     # Do not wait until the others serve HTTP: on a busy machine, that can take longer than the TTL.
     wait_until("there is a leader", lambda: "leader" in left.client.status())
     assert keep_alive(left.client, *numbers) == [TTL] * 3
+
+
+def test_an_expiry_spares_the_next_lease_with_that_id(new_cluster: NewCluster) -> None:
+    """The first lease expires while its revocation and the next grant are waiting for the disk."""
+    member = new_cluster(1, election_timeout=3000)[0]
+    member.start(failpoints="wal.before_sync=sleep(1500)")
+    member.wait_healthy()
+    number = grant(member.client, 5)
+    time.sleep(4)
+    with closing(Client(member.client_url, 0.5)) as impatient, suppress(*NO_RESPONSE):
+        impatient.call("lease/revoke", {"ID": number})
+    grant(member.client, 600, number)
+    member.client.put(b"key", b"after any expiry")
+    assert leases(member.client) == [number]

@@ -90,6 +90,13 @@ class Leases(RuleBasedStateMachine):
         else:
             self.ttls[number] = ttl
             self.renewed[number] = self.now
+            self.in_flight = [each for each in self.in_flight if self.may_follow(each, number)]
+
+    def may_follow(self, request: Request, granted: int) -> bool:
+        """`LeaseClock` appends nothing about a lease behind a grant that reuses its ID."""
+        assert isinstance(request, LeaseExpireRequest | LeaseCheckpointRequest)
+        leases = [request] if isinstance(request, LeaseExpireRequest) else request.checkpoints
+        return request.term != self.term or all(granted != each.ID for each in leases)
 
     @precondition(lambda self: self.leads or self.promotion)
     @rule(number=IDS)

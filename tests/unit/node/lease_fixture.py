@@ -11,7 +11,6 @@ from typing import Any
 
 from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
 from esker.node.apply.lessor import Lessor
-from esker.node.apply.requests import CLUSTER
 from esker.node.lease.renewal import Leases, RenewedNow
 from esker.node.net.peer_rpc import PeerMethod
 from esker.node.runtime.callbacks import wait_for_result
@@ -71,15 +70,17 @@ class FakeServer:
         peers: Any = self.peer_rpc
         self.leases = Leases(config, consensus, replica, peers, seconds=lambda: self.now)
 
-    def propose(self, request: Any, done: Any, caller: Any) -> None:
-        assert caller is CLUSTER
+    def propose_now(self, request: Any, done: Any) -> None:
         self.proposed.append((request, done))
+
+    def unapplied(self, *types: type) -> list[Any]:
+        return [request for request, _ in self.proposed if isinstance(request, types)]
 
     def linearizable(self, done: Any) -> None:
         self.reads.append(done)
 
     async def ask(self, request: Any) -> Any:
-        return await wait_for_result(lambda done: self.propose(request, done, CLUSTER))
+        return await wait_for_result(lambda done: self.propose_now(request, done))
 
     # -- called by tests
 

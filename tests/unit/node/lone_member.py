@@ -64,6 +64,12 @@ class LoneDriver:
         self._committed: deque[CommittedEntry] = deque()
 
     def propose(self, data: bytes, _request_id: int) -> None:
+        self.propose_now(data)
+
+    def unapplied(self) -> list[bytes]:
+        return [entry.data for entry in self._committed]
+
+    def propose_now(self, data: bytes) -> None:
         self.commit_index += 1
         request = self._replica.decode(data)
         self._committed.append(CommittedEntry(self.commit_index, TERM, data, request))

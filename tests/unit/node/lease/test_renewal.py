@@ -10,6 +10,7 @@ import pytest
 from esker.mvcc.steps import finish
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.node.lease.renewal import (
     BATCH_MAX,
     Renewal,
@@ -45,6 +46,28 @@ async def test_a_lease_is_revoked_once_leadership_is_proved_after_it_expired(
     assert server.apply() == LeaseExpireRequest(7, 5)
     assert not server.lessor.exists(7)
     assert server.leases.clock.expired_total == 1
+
+
+@pytest.mark.parametrize(
+    ("unapplied", "affected"),
+    [
+        ([LeaseRevokeRequest(7), LeaseGrantRequest(600, 7)], [8]),
+        ([LeaseExpireRequest(7, 1), LeaseGrantRequest(600, 7)], [8]),
+        ([LeaseGrantRequest(600, 7), LeaseRevokeRequest(8)], [7, 8]),
+    ],
+)
+async def test_a_reused_id_is_neither_shortened_nor_expired(
+    server: FakeServer, unapplied: list[Any], affected: list[int]
+) -> None:
+    server.lead()
+    server.lessor.grant(7, 15)
+    server.lessor.grant(8, 15)
+    server.proposed = [(request, None) for request in unapplied]
+    server.pass_time(16)
+    server.confirm()
+    shortened, *expired = (request for request, _ in server.proposed[len(unapplied) :])
+    assert [each.ID for each in shortened.checkpoints] == affected
+    assert [each.ID for each in expired] == affected
 
 
 async def test_without_proof_nothing_is_revoked(server: FakeServer) -> None:
@@ -89,17 +112,17 @@ async def test_at_most_fifty_revokes_are_in_flight(server: FakeServer) -> None:
 
 
 async def test_failed_revokes_are_retried(server: FakeServer) -> None:
-    def reject(request: Any, done: Any, caller: Any) -> None:
+    def reject(request: Any, done: Any) -> None:
         done(errors.TooManyRequests())
 
     server.lead()
     for number in range(1, 501):
         server.lessor.grant(number, 2)
     server.pass_time(2.6)
-    kept, server.propose = server.propose, reject  # type: ignore[method-assign]
+    kept, server.propose_now = server.propose_now, reject  # type: ignore[method-assign]
     server.confirm()
     assert server.leases.clock.expired_total == 0
-    server.propose = kept  # type: ignore[method-assign]
+    server.propose_now = kept  # type: ignore[method-assign]
     server.pass_time(7.5)
     server.confirm()
     assert len(server.proposed) == 50

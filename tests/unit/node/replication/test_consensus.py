@@ -14,7 +14,6 @@ from tests.unit.node.lone_member import LoneMember
 
 
 async def test_a_new_proposal_does_not_overtake_a_held_one() -> None:
-    """The lease clock relies on this: a checkpoint must not follow the renewal that clears it."""
     member = LoneMember()
     consensus = member.parts.consensus
     responses: list[object] = []
