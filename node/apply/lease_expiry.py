@@ -204,6 +204,14 @@ class LeaseExpiry:
         self._due.update((now + retry, number) for number in found)
         return found
 
+    def retry_now(self, number: int, now: int) -> None:
+        """Have `expired` return a lease again without the usual wait, if it is still expired."""
+        if self.standing(number, now) is Standing.EXPIRED:
+            clock = self._clocks[number]
+            self._due.remove((clock.due, number))
+            clock.due = now
+            self._due.add((now, number))
+
     def checkpoints(self, now: int, limit: int) -> list[LeaseCheckpoint]:
         """Up to `limit` checkpoints to propose."""
         found: list[LeaseCheckpoint] = []

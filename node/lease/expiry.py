@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily
@@ -238,7 +239,7 @@ class LeaseClock(Feature):
 
     def _revoke_expired(self, now: int) -> None:
         """Confirm leadership, then revoke the expired leases. A failed revoke is retried after the
-        request timeout.
+        request timeout, or at the next beat if Raft has dropped it, as during a transfer.
         """
         retry_ms = int(self._consensus.request_timeout * 1000)
         found = self.expiry.expired(now, _REVOKES_MAX - self._revoking, retry_ms)
@@ -249,13 +250,16 @@ class LeaseClock(Feature):
             for number in found:
                 confirmed = error is None and term == self.term and number not in reused
                 if confirmed and self.expiry.standing(number, self.now()) is Standing.EXPIRED:
-                    self._consensus.propose_now(LeaseExpireRequest(number, term), revoked)
+                    request = LeaseExpireRequest(number, term)
+                    self._consensus.propose_now(request, partial(revoked, number))
                 else:
                     self._revoking -= 1
 
-        def revoked(result: object) -> None:
+        def revoked(number: int, result: object) -> None:
             self._revoking -= 1
-            if isinstance(result, Exception):
+            if isinstance(result, errors.NotLeader):
+                self.expiry.retry_now(number, self.now())
+            elif isinstance(result, Exception):
                 log.debug("failed to revoke lease", extra={"error": repr(result)})
             else:
                 self.expired_total += 1
@@ -350,8 +354,9 @@ class LeaseClock(Feature):
         """Clear a lease's replicated checkpoint before renewing it. Otherwise the next leader would
         give it less than its TTL.
         """
-        written = self.expiry.written(number)
+        lease, written = self._lessor.get(number), self.expiry.written(number)
         request = LeaseCheckpointRequest([LeaseCheckpoint(number)], self.term)
         await self._consensus.ask(request)
-        if request.term == self.term:
+        is_same_lease = self._lessor.exists(number) and self._lessor.get(number) is lease
+        if request.term == self.term and is_same_lease:
             self.expiry.cleared(number, written)

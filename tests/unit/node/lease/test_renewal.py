@@ -70,6 +70,33 @@ async def test_a_reused_id_is_neither_shortened_nor_expired(
     assert [each.ID for each in expired] == affected
 
 
+async def test_a_late_renewal_clears_no_checkpoint_of_the_next_lease(server: FakeServer) -> None:
+    server.lead()
+    server.lessor.grant(7, 60)
+    server.pass_time(11)
+    server.apply()
+    renewal = asyncio.create_task(server.leases.clock.renew(7))
+    await turns()
+    server.lessor.revoke(7)
+    server.lessor.grant(7, 60)
+    server.apply()
+    await renewal
+    server.pass_time(11)
+    server.apply()
+    assert server.leases.clock.renew_now(7) is None, "the new checkpoint must be cleared first"
+
+
+async def test_an_expiry_that_raft_drops_is_retried_at_the_next_beat(server: FakeServer) -> None:
+    server.lead()
+    server.lessor.grant(7, 2)
+    server.pass_time(2.1)
+    server.confirm()
+    server.apply(errors.NotLeader())
+    server.pass_time(0.05)
+    server.confirm()
+    assert server.apply() == LeaseExpireRequest(7, 1)
+
+
 async def test_without_proof_nothing_is_revoked(server: FakeServer) -> None:
     server.lead()
     server.lessor.grant(7, 2)

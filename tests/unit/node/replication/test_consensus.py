@@ -8,7 +8,8 @@ import pytest
 
 from esker.node.api.errors import TooManyRequests
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import LeaseRevokeRequest, PutRequest
+from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest, PutRequest
+from esker.node.apply.requests import CLUSTER, Identity
 from esker.raft.core.errors import ProposalDropped
 from tests.unit.node.lone_member import LoneMember
 
@@ -37,3 +38,15 @@ async def test_revocations_are_admitted_behind_twice_the_backlog(
             member.parts.consensus.propose(request, rejections.append)
     assert propose.call_count == admitted
     assert list(map(type, rejections)) == [TooManyRequests] * (3 - admitted)
+
+
+async def test_requests_that_will_be_denied_do_not_count_as_unapplied() -> None:
+    """Otherwise anyone could put off the expiry of another user's lease."""
+    member = LoneMember()
+    consensus, auth = member.parts.consensus, member.parts.replica.applier.auth
+    for number, caller in enumerate([CLUSTER, None, Identity("nobody", auth.revision)], 1):
+        consensus.propose(LeaseRevokeRequest(number), lambda _: None, caller)
+    assert len(consensus.unapplied(LeaseRevokeRequest)) == 3
+    assert consensus.unapplied(LeaseGrantRequest) == []
+    with patch.object(auth, "enabled", True):
+        assert consensus.unapplied(LeaseRevokeRequest) == [LeaseRevokeRequest(1)]
