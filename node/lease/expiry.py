@@ -286,6 +286,7 @@ class LeaseClock(Feature):
         """The IDs that the unapplied part of the log revokes and then grants again.
 
         A grant alone will fail, and a client that keeps trying must not keep the old lease alive.
+        Every revocation counts, because it was permitted when it was proposed.
         """
         revoked, reused = set[int](), set[int]()
         types = LeaseRevokeRequest, LeaseExpireRequest, LeaseGrantRequest

@@ -20,16 +20,7 @@ from typing import Any, Final, Protocol
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest
-from esker.node.apply.requests import (
-    CLUSTER,
-    Caller,
-    Identity,
-    Request,
-    decode,
-    encode,
-    identity_of,
-    type_of,
-)
+from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, decode, encode, type_of
 from esker.node.auth.access import AccessControl
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.admission import Admission, added_bytes
@@ -285,20 +276,8 @@ class Consensus(Feature):
         self._proposals.register(request_id, request, done, deadline)
 
     def unapplied(self, *types: type[Request]) -> list[Request]:
-        """The requests of these types that are in the log but not applied yet, oldest first.
-
-        Those that the present permissions deny are left out.
-        """
-        auth, found = self._replica.applier.auth, []
-        for data in self._driver.unapplied():
-            if type_of(data) in types:
-                _, request = decode(data)
-                try:
-                    auth.check(identity_of(data), request)
-                except errors.ApplyError:
-                    continue
-                found.append(request)
-        return found
+        """The requests of these types that are in the log but not applied yet, oldest first."""
+        return [decode(data)[1] for data in self._driver.unapplied() if type_of(data) in types]
 
     def linearizable(self, done: Done) -> None:
         """Call `done(None)` once a local read is linearizable, or `done(error)`."""

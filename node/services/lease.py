@@ -71,7 +71,28 @@ class LeaseService:
         return self._consensus.propose(LeaseGrantRequest(ttl, lease_id), done, caller)
 
     def revoke(self, request: LeaseRevokeRequest, caller: Caller, done: Done) -> Cancel | None:
-        return self._consensus.propose(request, done, caller)
+        """Deny a revocation before it reaches the log, where it could delay the lease's expiry
+        (`node.lease.expiry`). This member may be behind, so it catches up before it denies one.
+        """
+
+        def caught_up(error: object) -> None:
+            if error := error or self._denial(caller, request.ID):
+                done(error)
+            else:
+                self._consensus.propose(request, done, caller)
+
+        if self._denial(caller, request.ID) is None:
+            return self._consensus.propose(request, done, caller)
+        self._consensus.linearizable(caught_up)
+        return None
+
+    def _denial(self, caller: Caller, lease_id: int) -> ApplyError | None:
+        if self._access.enabled:
+            try:
+                self._access.check_lease(self._access.current(caller), lease_id)
+            except ApplyError as error:
+                return error
+        return None
 
     async def time_to_live(
         self, request: LeaseTimeToLiveRequest, caller: Caller

@@ -9,7 +9,7 @@ import pytest
 from esker.node.api.errors import TooManyRequests
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest, PutRequest
-from esker.node.apply.requests import CLUSTER, Identity
+from esker.node.apply.requests import Identity
 from esker.raft.core.errors import ProposalDropped
 from tests.unit.node.lone_member import LoneMember
 
@@ -40,13 +40,11 @@ async def test_revocations_are_admitted_behind_twice_the_backlog(
     assert list(map(type, rejections)) == [TooManyRequests] * (3 - admitted)
 
 
-async def test_requests_that_will_be_denied_do_not_count_as_unapplied() -> None:
-    """Otherwise anyone could put off the expiry of another user's lease."""
+async def test_unapplied_requests_count_whatever_the_present_permissions() -> None:
+    """An entry before them may grant the permission."""
     member = LoneMember()
     consensus, auth = member.parts.consensus, member.parts.replica.applier.auth
-    for number, caller in enumerate([CLUSTER, None, Identity("nobody", auth.revision)], 1):
-        consensus.propose(LeaseRevokeRequest(number), lambda _: None, caller)
-    assert len(consensus.unapplied(LeaseRevokeRequest)) == 3
-    assert consensus.unapplied(LeaseGrantRequest) == []
+    consensus.propose(LeaseRevokeRequest(7), lambda _: None, Identity("nobody", auth.revision))
     with patch.object(auth, "enabled", True):
-        assert consensus.unapplied(LeaseRevokeRequest) == [LeaseRevokeRequest(1)]
+        assert consensus.unapplied(LeaseRevokeRequest) == [LeaseRevokeRequest(7)]
+    assert consensus.unapplied(LeaseGrantRequest) == []

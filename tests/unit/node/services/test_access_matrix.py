@@ -6,6 +6,7 @@ which permission it takes.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 from collections.abc import AsyncIterator
 from enum import Enum, auto
@@ -13,6 +14,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from esker.node.api import rpcs
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import (
     AuthDisableRequest,
@@ -21,10 +23,13 @@ from esker.node.api.messages import (
     AuthRoleGrantPermissionRequest,
     AuthUserGrantRoleRequest,
     LeaseGrantRequest,
+    LeaseRevokeRequest,
+    LeaseRevokeResponse,
     Permission,
     PermissionType,
     PutRequest,
 )
+from esker.node.apply.requests import CLUSTER, Identity
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
@@ -289,6 +294,22 @@ async def test_rejected_requests_change_nothing(member: LoneMember, row: Row) ->
         assert auth_error(await member.ask(row.path, row.body)) or row.need is Need.NOTHING
         assert state() == before
     assert state() == before
+
+
+async def test_a_denied_revocation_stays_out_of_the_log(member: LoneMember) -> None:
+    """Otherwise anyone could put off the expiry of another user's lease."""
+    token = await member.record_login("writer")
+    before = member.driver.commit_index
+    assert auth_error(await member.ask("/lease/revoke", {"ID": LEASE}, token)) == DENIED
+    assert member.driver.commit_index == before
+
+
+async def test_a_member_catches_up_before_it_denies_a_revocation(member: LoneMember) -> None:
+    results: asyncio.Queue[object] = asyncio.Queue()
+    member.parts.consensus.propose(PutRequest(b"z", b"detached"), lambda _: None, CLUSTER)
+    revoke = member.methods[rpcs.LEASE_REVOKE.name].handler
+    revoke(LeaseRevokeRequest(7), Identity("writer", member.auth.revision), results.put_nowait)
+    assert isinstance(await results.get(), LeaseRevokeResponse)
 
 
 INVALID = {
