@@ -33,6 +33,7 @@ from esker.node.membership.advice import Advice, advise, finding_of
 from esker.node.membership.by_spec import (
     decide_by_spec,
     heed_fence,
+    heed_roster,
     recovery_name,
     withdrawn_restores,
 )
@@ -219,6 +220,7 @@ class _Lifecycle:
         else:
             decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
             decision = heed_fence(self._source.fence, found, heard, decision)
+            decision = heed_roster(self._source.roster, self._survey.flags, found, decision)
         self._survey.announce(found, decision)
         return decision
 

@@ -165,6 +165,14 @@ _ADVICE = {
         " member with --initial-cluster set to the spec's members, and --initial-cluster-state=new",
         "its cluster",
     ),
+    Reason.DROPPED: Advice(
+        "This member has no usable data, and the cluster spec has dropped members that may have it:"
+        " {peer_names}. List them again (with Helm: raise replicas). If the cluster then has no"
+        " quorum, {force}. Only if their volumes are gone for good, as in a new installation, run"
+        " `kubectl delete configmap {fence}`. The cluster then starts EMPTY, unless the spec has a"
+        " restore",
+        "the dropped members",
+    ),
     Reason.RECOVERING: Advice(
         "The cluster spec requests a recovery ({request}), which is up to {by}; see its log."
         " If that one goes ahead, this member joins it, and keeps its old files",

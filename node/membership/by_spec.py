@@ -31,6 +31,8 @@ from esker.node.membership.spec import Recovery, Spec
 
 SILENCE_SECONDS = 10.0
 """How long a recovery waits for a silent member, which may be restarting with more recent data."""
+_STARTING_OVER = (Reason.NEW, Reason.MISSING_PEERS, Reason.REQUESTED, Reason.NO_SURVIVOR)
+"""The decisions that found or restore a cluster, or advise how to."""
 
 
 def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard: Heard) -> Decision:
@@ -104,6 +106,21 @@ def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decisio
     if state.fence == fence:
         return decision
     return Decision(Action.WAIT, Reason.FENCED, recovery=decision.recovery)
+
+
+def heed_roster(
+    roster: set[str], flags: Flags, directory: Directory, decision: Decision
+) -> Decision:
+    """Wait, if a member without data would start over without asking one in `roster`.
+
+    A spec that has shrunk to its empty members looks like that of a new installation, and a restore
+    that was left in it looks like a new request.
+    """
+    dropped = sorted(roster - {flags.name, *flags.peers})
+    if not dropped or directory.can_be_forced or decision.reason not in _STARTING_OVER:
+        return decision
+    peers = dict.fromkeys(dropped, frozenset[str]())
+    return Decision(Action.WAIT, Reason.DROPPED, peers=peers, recovery=decision.recovery)
 
 
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:

@@ -62,6 +62,7 @@ class Reason(Enum):
 
     CLAIMED = "claimed"
     DIVERGED = "diverged"
+    DROPPED = "dropped"
     DUPLICATE = "duplicate"
     EMPTIED = "emptied"
     ETCD_ADOPTED = "etcd-adopted"

@@ -109,7 +109,8 @@ class Scaling(Feature):
                     )
             if (fence := self._source.fence) and fence != self._description().fence:
                 self._restart(f"the cluster was recovered without this member ({fence})")
-            if (spec := self._source.current) and self._consensus.is_leader:
+            elif (spec := self._source.current) and self._consensus.is_leader:
+                await self._source.update_roster(spec.names_of(self._members.list()))
                 try:
                     await self._add_next(spec)
                     await self._remove_next(spec)

@@ -10,7 +10,8 @@ It is opt-in (`--cluster-spec`). Every member polls the same document, a YAML fi
 
 A ConfigMap also has a fence: a second ConfigMap that names the last recovery. The members write it
 themselves, so it outlives the request, a rollback and the release. Files that have not recorded
-that name are not served. A file has no fence, since each machine may have its own.
+that name are not served. The fence also has the roster, the names of the cluster's members: no new
+cluster is founded without them. A file has no fence, since each machine may have its own.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -30,7 +31,7 @@ from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.spec")
 
-FENCE_VARIABLE = "ESKER_FENCE"
+FENCE_VARIABLE, ROSTER_VARIABLE = "ESKER_FENCE", "ESKER_ROSTER"
 """The fence as the kubelet saw it. After a reboot, a pod may start before it can reach the API."""
 POLL_SECONDS = 2.0
 _CONFIRM_SECONDS = 0.5
@@ -66,6 +67,11 @@ class Spec(NamedTuple):
         """A member that is listed under its name stays, even at another URL."""
         listed = (url for urls in self.members.values() for url in urls)
         return member.name in self.members or any(url in member.peerURLs for url in listed)
+
+    def names_of(self, members: Sequence[Member]) -> set[str]:
+        """A member that has not published its name yet has the one that is listed with its URL."""
+        listed = {url: name for name, urls in self.members.items() for url in urls}
+        return {each.name or listed.get(each.peerURLs[0], "") for each in members} - {""}
 
 
 def parse_spec(document: object) -> Spec:
@@ -108,6 +114,10 @@ def fence_name(place: str) -> str:
     return f"{place.removeprefix(CONFIG_MAP)}-fence" if place.startswith(CONFIG_MAP) else ""
 
 
+def _parse_roster(text: str) -> set[str]:
+    return set(text.split(",")) - {""}
+
+
 class SpecSource:
     """Reads the spec that `--cluster-spec` names.
 
@@ -118,11 +128,14 @@ class SpecSource:
     - `fence`: the name in the fence, or "". The argument is the value from before a restart.
     - `_latest_fence`: the name that was read last. A new one counts at once. A deletion counts only
       once a request that came before it is in force, or old members would serve in between.
+    - `roster`: the names of the members, as their leader last wrote them to the fence.
+    - `_latest_roster`: those that were read last. Their deletion is delayed like the fence's.
     """
 
     def __init__(self, config: NodeConfig, fence: str | None = None) -> None:
         self.fence = os.environ.get(FENCE_VARIABLE, "") if fence is None else fence
         self._latest_fence = self.fence
+        self.roster = self._latest_roster = _parse_roster(os.environ.get(ROSTER_VARIABLE, ""))
         self.spec: Spec | None = None
         self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
@@ -151,7 +164,7 @@ class SpecSource:
 
     async def refresh(self) -> None:
         """Read the spec. If it is unreadable or invalid, log that and keep the one in force."""
-        before, fence_before = self._latest, self._latest_fence
+        before, fence_before, roster_before = self._latest, self._latest_fence, self._latest_roster
         try:
             document, self.addresses = await asyncio.to_thread(self._read)
             self._latest = parse_spec(document)
@@ -165,20 +178,36 @@ class SpecSource:
             self.spec = self._latest
         if self._latest_fence or (self.current and not fence_before):
             self.fence = self._latest_fence
+        if self._latest_roster or (self.current and not roster_before):
+            self.roster = self._latest_roster
         self._due_at = self._now() + POLL_SECONDS
 
     async def write_fence(self, recovery: str) -> None:
         """Put the name of a recovery in the fence. Raises OSError and ValueError."""
-
-        def write() -> None:
-            with ApiServer() as api:
-                api.apply_config_map(fence_name(self._place), {"recovery": recovery})
-
-        await asyncio.to_thread(write)
+        await asyncio.to_thread(self._write, "recovery", recovery)
         self.fence = self._latest_fence = recovery
 
+    async def update_roster(self, names: set[str]) -> None:
+        """Put the members' names in the fence, if any, unless they are there. Log a failure."""
+        fence = fence_name(self._place)
+        if not fence or names == self._latest_roster:
+            return
+        self._latest_roster = names  # After a failure, the next poll resets it.
+        try:
+            await asyncio.to_thread(self._write, "roster", ",".join(sorted(names)))
+        except (OSError, ValueError) as error:
+            self._warnings.warn(
+                f"cannot write the members' names to the ConfigMap {fence}, so a member with an"
+                " empty volume could start a second cluster if the spec dropped the others. Check"
+                f" that the pods' role and the namespace let them create and patch it: {error}"
+            )
+
+    def _write(self, key: str, value: str) -> None:
+        with ApiServer() as api:
+            api.set_config_map_key(fence_name(self._place), key, value)
+
     def _read(self) -> tuple[object, Mapping[str, str]]:
-        """Return the spec and the addresses. Set `_latest_fence`, even if one of those is missing.
+        """Return the spec and the addresses. Note the fence, even if one of those is missing.
 
         The fence is read after the spec, so a request that was carried out is in one of them.
         """
@@ -187,6 +216,7 @@ class SpecSource:
                 data = api.config_map(self._place.removeprefix(CONFIG_MAP))
                 fence = api.config_map(fence_name(self._place)) or {}
                 self._latest_fence = fence.get("recovery", "")
+                self._latest_roster = _parse_roster(fence.get("roster", ""))
                 if data is None:
                     raise OSError("there is no such ConfigMap")
                 return data, api.pod_addresses(self._own_host.partition(".")[2])

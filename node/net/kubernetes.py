@@ -49,10 +49,13 @@ class ApiServer:
         except FileNotFoundError:
             return None
 
-    def apply_config_map(self, name: str, data: dict[str, str]) -> None:
-        """Create or update a ConfigMap. Unlike a POST, RBAC can limit this to one name."""
+    def set_config_map_key(self, name: str, key: str, value: str) -> None:
+        """Set one key, and create the ConfigMap if needed. Unlike a POST, RBAC can limit this to
+        one name. Each key has its own field manager, or applying it would delete the others.
+        """
+        data = {key: value}
         body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
-        path = f"{self._path_of(name)}?fieldManager=esker&force=true"
+        path = f"{self._path_of(name)}?fieldManager=esker-{key}&force=true"
         self._call("PATCH", path, json.dumps(body))
 
     def pod_addresses(self, domain: str) -> dict[str, str]:

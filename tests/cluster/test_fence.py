@@ -20,12 +20,12 @@ import pytest
 import yaml
 
 from esker.node.config.load import load
-from esker.node.membership.spec import FENCE_VARIABLE, SpecSource
+from esker.node.membership.spec import FENCE_VARIABLE, ROSTER_VARIABLE, SpecSource
 from esker.node.net import kubernetes
 from esker.node.runtime.failpoint import EXIT_CODE
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import Member
+from tests.cluster.harness import Member, wait_until
 from tests.cluster.operating import restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
 from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
@@ -50,6 +50,12 @@ class Api(ThreadingHTTPServer):
         self.spec = Path()
         self.fence: Any = None
         self.denied: set[str] = set()
+
+    def fence_data(self) -> dict[str, str]:
+        return (self.fence or {}).get("data", {})
+
+    def wait_roster(self, names: str) -> None:
+        wait_until(f"the roster is {names}", lambda: self.fence_data().get("roster") == names)
 
     def finish_request(self, request, client_address) -> None:
         # The tests kill members in the middle of a request.
@@ -78,7 +84,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_PATCH(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
         if self.command not in self.server.denied:
-            self.server.fence = json.loads(body)
+            self.server.fence = {"data": self.server.fence_data() | json.loads(body)["data"]}
         self.do_GET()
 
     def log_message(self, *_: object) -> None:
@@ -241,11 +247,14 @@ def test_a_former_survivor_is_kept_instead_of_an_unrelated_history(
     assert [value_of(member, b"history") for member in cluster] == [b"old"] * 3
 
 
-def test_a_request_that_runs_again_fences_its_first_result(managed: Managed) -> None:
+def test_a_request_that_runs_again_fences_its_first_result(api: Api, managed: Managed) -> None:
     snapshot, (first, *others) = managed.restore(), managed.cluster
+    api.wait_roster("n1,n2,n3")
     kill_together(first, *others)
     managed.specify([first], restore=snapshot)
     managed.lose(first)
+    says(first, "has dropped members")
+    api.fence = None
     first.wait_healthy()
     first.client.put(b"history", b"live")
     managed.specify([first, *others], restore=snapshot)
@@ -288,12 +297,48 @@ def test_a_new_cluster_yields_to_a_majority_of_old_volumes(managed: Managed) -> 
     assert value_of(first, b"history") == b"new"
 
 
-def test_a_new_cluster_keeps_its_writes_if_the_old_one_serves_meanwhile(managed: Managed) -> None:
-    """The spec shrinks to an empty member and grows again, and the old ones cannot reach it."""
+@pytest.mark.parametrize("denied", [set(), {"GET"}], ids=["API", "kubelet's copy"])
+def test_an_empty_member_waits_for_those_that_the_spec_has_dropped(
+    api: Api, managed: Managed, denied: set[str]
+) -> None:
     first, *others = managed.cluster
+    first.client.put(b"history", b"real")
+    api.wait_roster("n1,n2,n3")
+    kill_together(first, *others)
+    api.denied = denied
+    managed.specify([first])
+    first.flags["initial-cluster"] = f"n1={first.peer_url}"
+    first.wipe()
+    first.start(environment={ROSTER_VARIABLE: "n1,n2,n3"} if denied else {})
+    says(first, "has dropped members that may have it: n2, n3")
+    api.denied = set()
+    managed.specify([first, *others])
+    wait_whole(managed.cluster.start())
+    assert value_of(first, b"history") == b"real"
+
+
+def test_the_roster_follows_the_members(api: Api, managed: Managed) -> None:
+    api.wait_roster("n1,n2,n3")
+    api.denied = {"PATCH"}
+    managed.scale(1)
+    says(managed.cluster[0], "cannot write the members' names")
+    api.denied = set()
+    api.wait_roster("n1")
+    api.fence = None
+    api.wait_roster("n1")
+
+
+def test_a_new_cluster_keeps_its_writes_if_the_old_one_serves_meanwhile(
+    api: Api, managed: Managed
+) -> None:
+    """The operator gives up the old members too early. They return, and cannot reach it."""
+    first, *others = managed.cluster
+    api.wait_roster("n1,n2,n3")
     kill_together(first, *others)
     managed.specify([first])
     managed.lose(first)
+    says(first, "kubectl delete configmap esker-fence")
+    api.fence = None
     first.wait_healthy()
     first.client.put(b"history", b"new")
     first.pause()
@@ -314,13 +359,14 @@ def test_a_new_cluster_keeps_its_writes_if_the_old_one_serves_meanwhile(managed:
     assert value_of(first, b"history") == b"new"
 
 
-def test_a_new_cluster_is_not_taken_for_a_recovered_one(managed: Managed) -> None:
+def test_a_new_cluster_is_not_taken_for_a_recovered_one(api: Api, managed: Managed) -> None:
     first, *others = managed.cluster
     managed.restore()
     first.client.put(b"history", b"real")
     kill_together(first, *others)
     managed.specify([first])
     managed.lose(first)
+    del api.fence["data"]["roster"]
     first.wait_healthy()
     first.allowed_exits.add(1)
     managed.specify([first, *others])
@@ -338,15 +384,16 @@ async def test_a_deleted_fence_holds_until_the_request_before_it_is_in_force(
     api.spec.write_text("members: a=http://a:1")
     source = SpecSource(load(["--cluster-spec=configmap:esker"], {}))
     await source.write_fence("earlier")
+    await source.update_roster({"a", "b"})
     await source.refresh()
     api.fence = None
     if is_torn:
         await source.refresh()
     api.spec.write_text("members: a=http://a:1\nsurvivor: a")
     await source.refresh()
-    assert source.fence == "earlier"
+    assert (source.fence, source.roster) == ("earlier", {"a", "b"})
     await source.refresh()
-    assert source.spec and source.spec.recovery and not source.fence
+    assert source.spec and source.spec.recovery and not source.fence and not source.roster
 
 
 @pytest.mark.parametrize("cause", ["restored by hand", "damaged"])
@@ -400,4 +447,4 @@ def test_a_failed_restore_fences_nobody(api: Api, managed: Managed) -> None:
     says(managed.cluster[0], "cannot restore")
     managed.specify()
     wait_whole(managed.cluster)
-    assert api.fence is None
+    assert "recovery" not in api.fence_data()

@@ -242,6 +242,21 @@ def test_scaling(release: Release) -> None:
     assert release.pods()["esker-0"] == first
 
 
+def test_replicas_is_lowered_to_an_empty_pod(release: Release) -> None:
+    """The other pods are down, so they are not removed."""
+    release.ctl("put history real")
+    release.shell(f"kubectl cordon {ALL_NODES}; kubectl delete pod esker-1 esker-2")
+    release.lose_volumes("esker-0")
+    release.set("replicas=1")
+    release.kubeadm.wait_output("kubectl get pod esker-1 2>&1 || true", "NotFound")
+    release.uncordon()
+    release.wait_log("esker-0", "has dropped members that may have it: esker-1, esker-2")
+    assert release.shell("kubectl exec esker-0 -- printenv ESKER_ROSTER").count("esker") == 3
+    release.set("replicas=3")
+    release.wait_members(3)
+    assert release.ctl("get history --print-value-only") == "real"
+
+
 def test_quorum_is_lost(release: Release) -> None:
     # Only the leader is certain to have every acknowledged write.
     release.wait_dns()
@@ -357,7 +372,7 @@ def test_a_recovery_is_abandoned(release: Release) -> None:
     release.shell("kubectl delete configmap esker-fence")
     release.wait_members(3)
     assert release.ctl("get history --print-value-only") == "old"
-    assert release.kubeadm.get("configmap esker-fence")["data"]["recovery"]
+    assert release.kubeadm.get("configmap esker-fence")["data"].keys() == {"recovery", "roster"}
     release.set("survivor=")
 
 

@@ -66,13 +66,16 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # These two are for a start while the Kubernetes API is down.
+            # These three are for a start while the Kubernetes API is down.
             - name: ETCD_INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}, key: members }
             - name: ESKER_FENCE
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}-fence, key: recovery, optional: true }
+            - name: ESKER_ROSTER
+              valueFrom:
+                configMapKeyRef: { name: {{ $name }}-fence, key: roster, optional: true }
             {{- $own := printf "%s://$(ETCD_NAME).%s" $scheme $domain }}
             {{- $settings := dict
               "data-dir" "/var/lib/esker/data"

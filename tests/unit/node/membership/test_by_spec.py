@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.config.load import load
-from esker.node.membership.by_spec import decide_by_spec, heed_fence
+from esker.node.membership.by_spec import decide_by_spec, heed_fence, heed_roster
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
@@ -250,6 +250,19 @@ def test_a_fenced_cluster_is_neither_run_nor_joined(kind: str) -> None:
     assert decision.action in (Action.OPEN, Action.REPLACE)
     heeded = [heed_fence(fence, own, Heard(), decision) for fence in ("", "q", "r")]
     assert heeded == [decision, decision, Decision(Action.WAIT, Reason.FENCED)]
+
+
+@pytest.mark.parametrize("kind", ["intact", "damaged", "empty"])
+@pytest.mark.parametrize("recovery", [SURVIVOR, RESTORE])
+def test_only_a_member_with_data_recovers_without_a_dropped_one(
+    kind: str, recovery: Recovery
+) -> None:
+    own, flags = files("n1", kind), flags_of("n1", "all members")
+    peers = {name: stopped(name, files(name, "empty"), recovery) for name in ("n2", "n3")}
+    decision = decide("n1", own, recovery, inf, **peers)
+    assert heed_roster({"n1", "n2"}, flags, own, decision) == decision
+    heeded = heed_roster({"n1", "n4"}, flags, own, decision)
+    assert heeded.reason is (Reason.REQUESTED if kind == "intact" else Reason.DROPPED)
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
