@@ -95,32 +95,43 @@ def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decisio
     To a majority of the old members, a silent survivor looks like one member that is down. A new
     survivor is no exception, because a rollback can bring back a request that was a mistake.
     """
-    if not fence or (decision.recovery and fence == recovery_name(decision.recovery, heard)):
-        return decision
     if decision.action in (Action.OPEN, Action.FORCE):
         state = directory.state
     elif decision.action in (Action.FOUND, Action.JOIN, Action.REPLACE) and decision.cluster:
         state = decision.cluster.state
     else:
         return decision
-    if state.fence == fence:
+    if not _is_fenced(state, fence, heard, decision):
         return decision
     return Decision(Action.WAIT, Reason.FENCED, recovery=decision.recovery)
 
 
 def heed_roster(
-    roster: set[str], flags: Flags, directory: Directory, decision: Decision
+    roster: set[str],
+    flags: Flags,
+    directory: Directory,
+    heard: Heard,
+    decision: Decision,
+    *,
+    fence: str,
 ) -> Decision:
-    """Wait, if a member without data would start over without asking one in `roster`.
+    """Wait, if a member without current data would start over without asking one in `roster`.
 
-    A spec that has shrunk to its empty members looks like that of a new installation, and a restore
-    that was left in it looks like a new request.
+    A spec that has shrunk to its empty members looks like that of a new installation. A restore
+    that was left in it looks like a new request, also to files from before `fence`.
     """
     dropped = sorted(roster - {flags.name, *flags.peers})
-    if not dropped or directory.can_be_forced or decision.reason not in _STARTING_OVER:
+    is_current = directory.can_be_forced and not _is_fenced(directory.state, fence, heard, decision)
+    if not dropped or is_current or decision.reason not in _STARTING_OVER:
         return decision
     peers = dict.fromkeys(dropped, frozenset[str]())
     return Decision(Action.WAIT, Reason.DROPPED, peers=peers, recovery=decision.recovery)
+
+
+def _is_fenced(state: Description, fence: str, heard: Heard, decision: Decision) -> bool:
+    """Whether `fence` names a recovery that is neither in `state` nor this process's own."""
+    own = recovery_name(decision.recovery, heard) if decision.recovery else ""
+    return fence not in ("", own, state.fence)
 
 
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:

@@ -110,7 +110,9 @@ class Scaling(Feature):
             if (fence := self._source.fence) and fence != self._description().fence:
                 self._restart(f"the cluster was recovered without this member ({fence})")
             elif (spec := self._source.current) and self._consensus.is_leader:
-                await self._source.update_roster(spec.names_of(self._members.list()))
+                # The spec's names count too: after a recovery, some have data but no seat yet.
+                names = {member.name for member in self._members.list() if member.name}
+                await self._source.update_roster(names.union(spec.members))
                 try:
                     await self._add_next(spec)
                     await self._remove_next(spec)

@@ -10,8 +10,8 @@ It is opt-in (`--cluster-spec`). Every member polls the same document, a YAML fi
 
 A ConfigMap also has a fence: a second ConfigMap that names the last recovery. The members write it
 themselves, so it outlives the request, a rollback and the release. Files that have not recorded
-that name are not served. The fence also has the roster, the names of the cluster's members: no new
-cluster is founded without them. A file has no fence, since each machine may have its own.
+that name are not served. The fence also has the roster, the names of those who may have data: no
+new cluster is founded without them. A file has no fence, since each machine may have its own.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -67,11 +67,6 @@ class Spec(NamedTuple):
         """A member that is listed under its name stays, even at another URL."""
         listed = (url for urls in self.members.values() for url in urls)
         return member.name in self.members or any(url in member.peerURLs for url in listed)
-
-    def names_of(self, members: Sequence[Member]) -> set[str]:
-        """A member that has not published its name yet has the one that is listed with its URL."""
-        listed = {url: name for name, urls in self.members.items() for url in urls}
-        return {each.name or listed.get(each.peerURLs[0], "") for each in members} - {""}
 
 
 def parse_spec(document: object) -> Spec:
@@ -128,7 +123,7 @@ class SpecSource:
     - `fence`: the name in the fence, or "". The argument is the value from before a restart.
     - `_latest_fence`: the name that was read last. A new one counts at once. A deletion counts only
       once a request that came before it is in force, or old members would serve in between.
-    - `roster`: the names of the members, as their leader last wrote them to the fence.
+    - `roster`: the names in the cluster or in the spec, as the leader last wrote them to the fence.
     - `_latest_roster`: those that were read last. Their deletion is delayed like the fence's.
     """
 

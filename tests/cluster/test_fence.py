@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import ssl
 import threading
 from collections.abc import Iterator
@@ -315,6 +316,38 @@ def test_an_empty_member_waits_for_those_that_the_spec_has_dropped(
     managed.specify([first, *others])
     wait_whole(managed.cluster.start())
     assert value_of(first, b"history") == b"real"
+
+
+def test_an_old_volume_does_not_repeat_a_restore_without_the_dropped_members(
+    api: Api, managed: Managed
+) -> None:
+    first, *others = managed.cluster
+    first.stop()
+    volume = shutil.copytree(first.data_dir, first.directory / "volume")
+    managed.cluster.start()
+    snapshot = managed.restore()
+    first.client.put(b"history", b"real")
+    api.wait_roster("n1,n2,n3")
+    kill_together(first, *others)
+    first.wipe()
+    volume.rename(first.data_dir)
+    managed.specify([first], restore=snapshot)
+    first.start()
+    says(first, "has dropped members that may have it: n2, n3")
+    managed.specify([first, *others], restore=snapshot)
+    wait_whole(managed.cluster.start())
+    assert value_of(first, b"history") == b"real"
+
+
+def test_the_roster_keeps_the_members_that_have_not_rejoined(api: Api, managed: Managed) -> None:
+    first = managed.cluster[0]
+    managed.recover_alone(first)
+    del api.fence["data"]["roster"]
+    api.wait_roster("n1,n2,n3")
+    first.kill()
+    managed.specify([first])
+    managed.lose(first)
+    says(first, "has dropped members that may have it: n2, n3")
 
 
 def test_the_roster_follows_the_members(api: Api, managed: Managed) -> None:
