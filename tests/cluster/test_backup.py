@@ -601,6 +601,7 @@ def test_a_changed_password_locks_the_backup_out(
     ok("get", "a", new, at=all_of(restored.start()))
 
 
+@pytest.mark.timeout(600)
 def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: Path) -> None:
     """There are more than one round has time for, and the backup is killed again halfway."""
     cluster, file, leases = new_servers(ESKER, 1).start(), tmp_path / "restored.db", range(1, 3001)
@@ -610,12 +611,14 @@ def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: 
             client.call("lease/grant", {"ID": lease, "TTL": 999_999})
             client.put(b"%d" % lease, b"", lease=lease)
 
-    def ttls() -> set[int]:
+    def known() -> int:
         time.sleep(1)  # Leave the CPU to the lookups.
         catalog = Catalog.read(backup.destination)
         write_snapshot(catalog, catalog.locate(None), str(file), bump=0, lease_ttl=1)
         rows = BboltFile(file.read_bytes()).rows(b"lease")
-        return {reader(EtcdLease)(row).TTL for _, row in rows}
+        ttls = [reader(EtcdLease)(row).TTL for _, row in rows]
+        assert len(ttls) == len(leases)
+        return ttls.count(999_999)
 
     with new_backup(tmp_path, cluster) as backup:
         backup.wait_for(1)
@@ -626,7 +629,10 @@ def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: 
         backup.wait_for(len(leases) + 1)
         backup.kill()
         backup.start()
-        wait_until("all TTLs are known", lambda: ttls() == {999_999}, 60)
+        # A round has a time limit, so a busy machine needs more of them. The restarted backup may
+        # repeat its predecessor's lookups first.
+        while (before := known()) < len(leases):
+            wait_until("more TTLs are known", lambda: known() > before, 60)
 
 
 def test_snapshots_come_from_a_follower(new_servers: NewServers, tmp_path: Path) -> None:
