@@ -251,7 +251,8 @@ def test_replicas_is_lowered_to_an_empty_pod(release: Release) -> None:
     release.kubeadm.wait_output("kubectl get pod esker-1 2>&1 || true", "NotFound")
     release.uncordon()
     release.wait_log("esker-0", "has dropped members that may have it: esker-1, esker-2")
-    assert release.shell("kubectl exec esker-0 -- printenv ESKER_ROSTER").count("esker") == 3
+    variables = release.shell("kubectl exec esker-0 -- env").splitlines()
+    assert "ESKER_ROSTER=esker-0,esker-1,esker-2" in variables
     release.set("replicas=3")
     release.wait_members(3)
     assert release.ctl("get history --print-value-only") == "real"
