@@ -218,10 +218,9 @@ class _Lifecycle:
         if self._source is None:
             decision = decide(self._survey.flags, found, heard)
         else:
-            flags, fence = self._survey.flags, self._source.fence
-            decision = decide_by_spec(flags, self._spec, found, heard)
-            decision = heed_fence(fence, found, heard, decision)
-            decision = heed_roster(self._source.roster, flags, found, heard, decision, fence=fence)
+            decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
+            decision = heed_fence(self._source.fence, found, heard, decision)
+            decision = heed_roster(self._source.roster, self._survey.flags, decision)
         self._survey.announce(found, decision)
         return decision
 

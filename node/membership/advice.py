@@ -166,11 +166,11 @@ _ADVICE = {
         "its cluster",
     ),
     Reason.DROPPED: Advice(
-        "This member lacks the current data, and the cluster spec has dropped members that may have"
-        " it: {peer_names}. List them again (with Helm: raise replicas). If the cluster then has no"
-        " quorum, {force}. Only if their volumes are gone for good, as in a new installation, run"
-        " `kubectl delete configmap {fence}`. The cluster then starts EMPTY, unless the spec has a"
-        " restore",
+        "This member may lack the current data, and the cluster spec has dropped members that may"
+        " have it: {peer_names}. List them again (with Helm: raise replicas). If the cluster then"
+        " has no quorum, {force}. Only if their volumes are gone for good, as in a new"
+        " installation, run `kubectl delete configmap {fence}`. The cluster then starts EMPTY,"
+        " unless the spec has a restore",
         "the dropped members",
     ),
     Reason.RECOVERING: Advice(

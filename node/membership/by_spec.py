@@ -95,43 +95,31 @@ def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decisio
     To a majority of the old members, a silent survivor looks like one member that is down. A new
     survivor is no exception, because a rollback can bring back a request that was a mistake.
     """
+    if not fence or (decision.recovery and fence == recovery_name(decision.recovery, heard)):
+        return decision
     if decision.action in (Action.OPEN, Action.FORCE):
         state = directory.state
     elif decision.action in (Action.FOUND, Action.JOIN, Action.REPLACE) and decision.cluster:
         state = decision.cluster.state
     else:
         return decision
-    if not _is_fenced(state, fence, heard, decision):
+    if state.fence == fence:
         return decision
     return Decision(Action.WAIT, Reason.FENCED, recovery=decision.recovery)
 
 
-def heed_roster(
-    roster: set[str],
-    flags: Flags,
-    directory: Directory,
-    heard: Heard,
-    decision: Decision,
-    *,
-    fence: str,
-) -> Decision:
-    """Wait, if a member without current data would start over without asking one in `roster`.
+def heed_roster(roster: set[str], flags: Flags, decision: Decision) -> Decision:
+    """Wait, if `decision` would start over without asking a member in `roster`.
 
     A spec that has shrunk to its empty members looks like that of a new installation. A restore
-    that was left in it looks like a new request, also to files from before `fence`.
+    that was left in it looks like a new request, even to a member with files, since they may be of
+    another history. Only a survivor with data goes ahead, because it was named to do without them.
     """
     dropped = sorted(roster - {flags.name, *flags.peers})
-    is_current = directory.can_be_forced and not _is_fenced(directory.state, fence, heard, decision)
-    if not dropped or is_current or decision.reason not in _STARTING_OVER:
+    if not dropped or decision.action is Action.FORCE or decision.reason not in _STARTING_OVER:
         return decision
     peers = dict.fromkeys(dropped, frozenset[str]())
     return Decision(Action.WAIT, Reason.DROPPED, peers=peers, recovery=decision.recovery)
-
-
-def _is_fenced(state: Description, fence: str, heard: Heard, decision: Decision) -> bool:
-    """Whether `fence` names a recovery that is neither in `state` nor this process's own."""
-    own = recovery_name(decision.recovery, heard) if decision.recovery else ""
-    return fence not in ("", own, state.fence)
 
 
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:

@@ -339,6 +339,49 @@ def test_an_old_volume_does_not_repeat_a_restore_without_the_dropped_members(
     assert value_of(first, b"history") == b"real"
 
 
+def test_a_new_cluster_does_not_repeat_a_restore_without_the_dropped_members(
+    api: Api, managed: Managed
+) -> None:
+    """All volumes were late. The cluster that started instead has the fence, but no requests."""
+    snapshot, (first, *others) = managed.restore(), managed.cluster
+    managed.specify()
+    first.client.put(b"history", b"real")
+    managed.cluster.wait_same_history()
+    kill_together(first, *others)
+    volumes = [member.data_dir.rename(member.directory / "volume") for member in others]
+    managed.lose(first, *others)
+    managed.cluster.wait_healthy()
+    api.wait_roster("n1,n2,n3")
+    kill_together(first, *others)
+    for member, volume in zip(others, volumes, strict=True):
+        member.wipe()
+        volume.rename(member.data_dir)
+    managed.specify([first], restore=snapshot)
+    first.start()
+    says(first, "has dropped members that may have it: n2, n3")
+    managed.specify([first, *others], restore=snapshot)
+    for member in others:
+        member.start()
+    for member in others:
+        member.wait_healthy()
+        assert value_of(member, b"history") == b"real"
+
+
+def test_a_restore_goes_ahead_once_the_dropped_members_are_listed_again(
+    api: Api, managed: Managed
+) -> None:
+    first, *others = managed.cluster
+    first.client.put(b"history", b"saved")
+    snapshot = save(first)
+    first.client.put(b"history", b"later")
+    api.wait_roster("n1,n2,n3")
+    managed.specify([first], restore=snapshot)
+    says(first, "has dropped members that may have it: n2, n3")
+    managed.specify([first, *others], restore=snapshot)
+    wait_recovered(managed.cluster, str(snapshot))
+    assert value_of(first, b"history") == b"saved"
+
+
 def test_the_roster_keeps_the_members_that_have_not_rejoined(api: Api, managed: Managed) -> None:
     first = managed.cluster[0]
     managed.recover_alone(first)

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.config.load import load
-from esker.node.membership.by_spec import decide_by_spec, heed_fence, heed_roster, recovery_name
+from esker.node.membership.by_spec import decide_by_spec, heed_fence, heed_roster
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
@@ -254,33 +254,15 @@ def test_a_fenced_cluster_is_neither_run_nor_joined(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", ["intact", "damaged", "empty"])
 @pytest.mark.parametrize("recovery", [SURVIVOR, RESTORE])
-def test_only_a_member_with_data_recovers_without_a_dropped_one(
+def test_only_a_survivor_with_data_recovers_without_a_dropped_member(
     kind: str, recovery: Recovery
 ) -> None:
     own, flags = files("n1", kind), flags_of("n1", "all members")
     peers = {name: stopped(name, files(name, "empty"), recovery) for name in ("n2", "n3")}
     decision = decide("n1", own, recovery, inf, **peers)
-    assert heed_roster({"n1", "n2"}, flags, own, Heard(), decision, fence="") == decision
-    heeded = heed_roster({"n1", "n4"}, flags, own, Heard(), decision, fence="")
-    assert heeded.reason is (Reason.REQUESTED if kind == "intact" else Reason.DROPPED)
-
-
-@pytest.mark.parametrize(
-    ("fence", "reason"),
-    [
-        ("recorded", Reason.REQUESTED),
-        (recovery_name(RESTORE, Heard()), Reason.REQUESTED),
-        ("later", Reason.DROPPED),
-    ],
-    ids=["recorded", "its own", "later"],
-)
-def test_files_from_before_the_fence_are_not_restored_without_a_dropped_member(
-    fence: str, reason: Reason
-) -> None:
-    own, flags = files("n1", fence="recorded"), flags_of("n1", "all members")
-    peers = {name: stopped(name, files(name, "empty"), RESTORE) for name in ("n2", "n3")}
-    decision = decide("n1", own, RESTORE, inf, **peers)
-    assert heed_roster({"n1", "n4"}, flags, own, Heard(), decision, fence=fence).reason is reason
+    assert heed_roster({"n1", "n2"}, flags, decision) == decision
+    expected = Reason.REQUESTED if (kind, recovery) == ("intact", SURVIVOR) else Reason.DROPPED
+    assert heed_roster({"n1", "n4"}, flags, decision).reason is expected
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
