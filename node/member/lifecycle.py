@@ -34,6 +34,7 @@ from esker.node.membership.by_spec import (
     decide_by_spec,
     heed_fence,
     heed_roster,
+    heed_voters,
     recovery_name,
     withdrawn_restores,
 )
@@ -221,6 +222,7 @@ class _Lifecycle:
             decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
             decision = heed_fence(self._source.fence, found, heard, decision)
             decision = heed_roster(self._source.roster, self._survey.flags, decision)
+            decision = heed_voters(self._source.voters, found, heard, decision)
         self._survey.announce(found, decision)
         return decision
 

@@ -173,6 +173,13 @@ _ADVICE = {
         " unless the spec has a restore",
         "the dropped members",
     ),
+    Reason.OUTGROWN: Advice(
+        "{data_dir} has fewer voters than the cluster had last, so it may be an old copy. Start all"
+        " the members that `kubectl describe configmap {fence}` lists (with Helm: raise replicas)."
+        " If they serve the right data and this member still waits, give it an empty volume. Only"
+        " if they are gone for good, or have no quorum, {force}",
+        "the larger cluster",
+    ),
     Reason.RECOVERING: Advice(
         "The cluster spec requests a recovery ({request}), which is up to {by}; see its log."
         " If that one goes ahead, this member joins it, and keeps its old files",

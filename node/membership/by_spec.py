@@ -27,7 +27,7 @@ from esker.node.membership.facts import (
 )
 from esker.node.membership.kinship import share_an_ancestor
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import Recovery, Spec
+from esker.node.membership.spec import Recovery, Spec, Voters
 
 SILENCE_SECONDS = 10.0
 """How long a recovery waits for a silent member, which may be restarting with more recent data."""
@@ -120,6 +120,27 @@ def heed_roster(roster: set[str], flags: Flags, decision: Decision) -> Decision:
         return decision
     peers = dict.fromkeys(dropped, frozenset[str]())
     return Decision(Action.WAIT, Reason.DROPPED, peers=peers, recovery=decision.recovery)
+
+
+def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: Decision) -> Decision:
+    """Wait, if `decision` would open a voter's files from before the cluster grew to `voters`.
+
+    Such copies have a smaller quorum, which need not overlap with the cluster's. A member that has
+    merely missed the scale-up follows the leader once there is one, but an only voter would elect
+    itself. Files from before or after a recovery are up to `heed_fence`.
+    """
+    files = directory.state
+    known = [member.ID for member in files.members if not member.isLearner]
+    if decision.action is not Action.OPEN or files.member not in known:
+        return decision
+    if len(known) >= voters.count or files.fence != voters.fence:
+        return decision
+    # The log decides: it may be ahead of the database, or have a scale-down that the fence lacks.
+    has_same_log = voters.origin == (files.origin or directory.logged_origin)
+    is_current = has_same_log and files.position.last_index >= voters.index
+    if is_current or (len(known) > 1 and heard.has_leader(files)):
+        return decision
+    return Decision(Action.WAIT, Reason.OUTGROWN)
 
 
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:

@@ -94,6 +94,7 @@ class Reason(Enum):
     NOT_STOPPED = "not-stopped"
     OLD_SURVIVOR = "old-survivor"
     ONLY_RECORD = "only-record"
+    OUTGROWN = "outgrown"
     QUORUM_EXISTS = "quorum-exists"
     RECOVERED = "recovered"
     RECOVERING = "recovering"

@@ -23,7 +23,7 @@ from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
 from esker.node.membership.peers import Description
 from esker.node.membership.reconfigure import MemberChanges
-from esker.node.membership.spec import Spec, SpecSource, restore_request
+from esker.node.membership.spec import Spec, SpecSource, Voters, restore_request
 from esker.node.membership.survey import ask
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.feature import Feature
@@ -110,15 +110,22 @@ class Scaling(Feature):
             if (fence := self._source.fence) and fence != self._description().fence:
                 self._restart(f"the cluster was recovered without this member ({fence})")
             elif (spec := self._source.current) and self._consensus.is_leader:
-                # The spec's names count too: after a recovery, some have data but no seat yet.
-                names = {member.name for member in self._members.list() if member.name}
-                await self._source.update_roster(names.union(spec.members))
+                await self._update_fence(spec)
                 try:
                     await self._add_next(spec)
                     await self._remove_next(spec)
                 except errors.ApplyError as error:
                     self._warnings.warn(f"cannot change the members yet: {status_of(error).text}")
             await asyncio.sleep(STEP_SECONDS)
+
+    async def _update_fence(self, spec: Spec) -> None:
+        # The spec's names count too: after a recovery, some have data but no seat yet.
+        names = {member.name for member in self._members.list() if member.name}
+        await self._source.update_roster(names.union(spec.members))
+        own = self._description()
+        if own.origin:
+            count = sum(not member.isLearner for member in own.members)
+            await self._source.update_voters(Voters(count, own.index, own.origin, own.fence))
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""

@@ -11,7 +11,8 @@ It is opt-in (`--cluster-spec`). Every member polls the same document, a YAML fi
 A ConfigMap also has a fence: a second ConfigMap that names the last recovery. The members write it
 themselves, so it outlives the request, a rollback and the release. Files that have not recorded
 that name are not served. The fence also has the roster, the names of those who may have data: no
-new cluster is founded without them. A file has no fence, since each machine may have its own.
+cluster is founded or restored without them. And it counts the voters, so that files from before a
+scale-up form no quorum of their own. A file has no fence, since each machine may have its own.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+import msgspec
+
 from esker.node.api.messages import Member
 from esker.node.config import values
 from esker.node.config.settings import NodeConfig
@@ -31,7 +34,7 @@ from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.spec")
 
-FENCE_VARIABLE, ROSTER_VARIABLE = "ESKER_FENCE", "ESKER_ROSTER"
+FENCE_VARIABLES = {"recovery": "ESKER_FENCE", "roster": "ESKER_ROSTER", "voters": "ESKER_VOTERS"}
 """The fence as the kubelet saw it. After a reboot, a pod may start before it can reach the API."""
 POLL_SECONDS = 2.0
 _CONFIRM_SECONDS = 0.5
@@ -109,8 +112,16 @@ def fence_name(place: str) -> str:
     return f"{place.removeprefix(CONFIG_MAP)}-fence" if place.startswith(CONFIG_MAP) else ""
 
 
-def _parse_roster(text: str) -> set[str]:
-    return set(text.split(",")) - {""}
+class Voters(msgspec.Struct, frozen=True):
+    """A cluster has had `count` voters since log entry `index`, at the latest.
+
+    `origin` and `fence` say which cluster, as in a `Description`.
+    """
+
+    count: int = 0
+    index: int = 0
+    origin: int = 0
+    fence: str = ""
 
 
 class SpecSource:
@@ -120,17 +131,18 @@ class SpecSource:
     - `_latest`: the version that was read last, or None if that has failed. It comes into force
       when it is read again, because a file may have been half written.
     - `addresses`: in Kubernetes, the current IP addresses of the members' host names.
-    - `fence`: the name in the fence, or "". The argument is the value from before a restart.
-    - `_latest_fence`: the name that was read last. A new one counts at once. A deletion counts only
-      once a request that came before it is in force, or old members would serve in between.
-    - `roster`: the names in the cluster or in the spec, as the leader last wrote them to the fence.
-    - `_latest_roster`: those that were read last. Their deletion is delayed like the fence's.
+    - `_keys`: the fence's keys in force. A new value counts at once. A deletion counts only once a
+      request that came before it is in force, or old members would serve in between.
+    - `_latest_keys`: those that were read or written last.
+
+    The argument `fence` is that property's value from before a restart.
     """
 
     def __init__(self, config: NodeConfig, fence: str | None = None) -> None:
-        self.fence = os.environ.get(FENCE_VARIABLE, "") if fence is None else fence
-        self._latest_fence = self.fence
-        self.roster = self._latest_roster = _parse_roster(os.environ.get(ROSTER_VARIABLE, ""))
+        self._keys = {key: os.environ.get(name, "") for key, name in FENCE_VARIABLES.items()}
+        if fence is not None:
+            self._keys["recovery"] = fence
+        self._latest_keys = dict(self._keys)
         self.spec: Spec | None = None
         self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
@@ -144,6 +156,28 @@ class SpecSource:
     def current(self) -> Spec | None:
         """The version in force, unless the last attempt has read something else, or nothing."""
         return self.spec if self.spec == self._latest else None
+
+    @property
+    def fence(self) -> str:
+        """The name of the last recovery, or ""."""
+        return self._keys["recovery"]
+
+    @property
+    def roster(self) -> set[str]:
+        """The names in the cluster or in the spec, as the leader last wrote them to the fence."""
+        return set(self._keys["roster"].split(",")) - {""}
+
+    @property
+    def voters(self) -> Voters:
+        """As the leader last wrote them to the fence. The count is 0 if it has not."""
+        try:
+            return msgspec.json.decode(self._keys["voters"] or "{}", type=Voters)
+        except msgspec.DecodeError as error:
+            self._warnings.warn(
+                f"ignoring the key `voters` of the ConfigMap {fence_name(self._place)} until the"
+                f" leader has replaced it: {error}"
+            )
+            return Voters()
 
     async def poll(self) -> None:
         """Call `refresh` if that is due."""
@@ -159,7 +193,7 @@ class SpecSource:
 
     async def refresh(self) -> None:
         """Read the spec. If it is unreadable or invalid, log that and keep the one in force."""
-        before, fence_before, roster_before = self._latest, self._latest_fence, self._latest_roster
+        before, keys_before = self._latest, self._latest_keys
         try:
             document, self.addresses = await asyncio.to_thread(self._read)
             self._latest = parse_spec(document)
@@ -171,30 +205,40 @@ class SpecSource:
             )
         if self._latest and (self.spec is None or self._latest == before):
             self.spec = self._latest
-        if self._latest_fence or (self.current and not fence_before):
-            self.fence = self._latest_fence
-        if self._latest_roster or (self.current and not roster_before):
-            self.roster = self._latest_roster
+        for key, value in self._latest_keys.items():
+            if value or (self.current and not keys_before[key]):
+                self._keys[key] = value
         self._due_at = self._now() + POLL_SECONDS
 
     async def write_fence(self, recovery: str) -> None:
         """Put the name of a recovery in the fence. Raises OSError and ValueError."""
         await asyncio.to_thread(self._write, "recovery", recovery)
-        self.fence = self._latest_fence = recovery
+        self._keys["recovery"] = self._latest_keys["recovery"] = recovery
 
     async def update_roster(self, names: set[str]) -> None:
         """Put the members' names in the fence, if any, unless they are there. Log a failure."""
+        await self._update("roster", ",".join(sorted(names)))
+
+    async def update_voters(self, voters: Voters) -> None:
+        """Like `update_roster`. If only the index has changed, the earlier one stays."""
+        known = self.voters
+        if msgspec.structs.replace(voters, index=known.index) == known:
+            voters = known
+        self._keys["voters"] = msgspec.json.encode(voters).decode()
+        await self._update("voters", self._keys["voters"])
+
+    async def _update(self, key: str, value: str) -> None:
         fence = fence_name(self._place)
-        if not fence or names == self._latest_roster:
+        if not fence or value == self._latest_keys[key]:
             return
-        self._latest_roster = names  # After a failure, the next poll resets it.
+        self._latest_keys[key] = value  # After a failure, the next poll resets it.
         try:
-            await asyncio.to_thread(self._write, "roster", ",".join(sorted(names)))
+            await asyncio.to_thread(self._write, key, value)
         except (OSError, ValueError) as error:
             self._warnings.warn(
-                f"cannot write the members' names to the ConfigMap {fence}, so a member with an"
-                " empty volume could start a second cluster if the spec dropped the others. Check"
-                f" that the pods' role and the namespace let them create and patch it: {error}"
+                f"cannot write the {key} to the ConfigMap {fence}, so a member with an empty or old"
+                " volume could serve without the others. Check that the pods' role and the"
+                f" namespace let them create and patch it: {error}"
             )
 
     def _write(self, key: str, value: str) -> None:
@@ -210,8 +254,7 @@ class SpecSource:
             with ApiServer() as api:
                 data = api.config_map(self._place.removeprefix(CONFIG_MAP))
                 fence = api.config_map(fence_name(self._place)) or {}
-                self._latest_fence = fence.get("recovery", "")
-                self._latest_roster = _parse_roster(fence.get("roster", ""))
+                self._latest_keys = {key: fence.get(key, "") for key in FENCE_VARIABLES}
                 if data is None:
                     raise OSError("there is no such ConfigMap")
                 return data, api.pod_addresses(self._own_host.partition(".")[2])

@@ -21,7 +21,7 @@ import pytest
 import yaml
 
 from esker.node.config.load import load
-from esker.node.membership.spec import FENCE_VARIABLE, ROSTER_VARIABLE, SpecSource
+from esker.node.membership.spec import SpecSource, Voters
 from esker.node.net import kubernetes
 from esker.node.runtime.failpoint import EXIT_CODE
 from tests.cluster.certificates import Authority
@@ -34,6 +34,7 @@ from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
 pytestmark = pytest.mark.timeout(240)
 
 FENCED = "configmap esker-fence"
+OUTGROWN = "waiting for the larger cluster"
 MOVE_ACCOUNT = """
 from esker.node.net import kubernetes
 kubernetes.ACCOUNT = kubernetes.Path(__file__).parent
@@ -57,6 +58,12 @@ class Api(ThreadingHTTPServer):
 
     def wait_roster(self, names: str) -> None:
         wait_until(f"the roster is {names}", lambda: self.fence_data().get("roster") == names)
+
+    def wait_voters(self, count: int) -> None:
+        wait_until(
+            f"the fence has {count} voters",
+            lambda: json.loads(self.fence_data().get("voters", "{}")).get("count") == count,
+        )
 
     def finish_request(self, request, client_address) -> None:
         # The tests kill members in the middle of a request.
@@ -129,6 +136,29 @@ def lost(managed: Managed) -> list[Member]:
     return others
 
 
+@pytest.fixture
+def outgrown(api: Api, managed: Managed) -> Member:
+    """n1, with a copy of its volume from when it was the only member. All three are down."""
+    first = managed.cluster[0]
+    managed.scale(1)
+    api.wait_voters(1)
+    first.client.put(b"history", b"copied")
+    first.stop()
+    volume = shutil.copytree(first.data_dir, first.directory / "volume")
+    managed.cluster.start()
+    managed.scale(3)
+    first.client.put(b"history", b"real")
+    api.wait_voters(3)
+    kill_together(*managed.cluster)
+    put_back(first, volume)
+    return first
+
+
+def put_back(member: Member, volume: Path) -> None:
+    member.wipe()
+    volume.rename(member.data_dir)
+
+
 def kill_together(*members: Member) -> None:
     """Leave no time for an election, so that their logs stay equal."""
     for member in members:
@@ -158,7 +188,7 @@ def test_lost_members_wait_for_a_silent_survivor(managed: Managed, lost: list[Me
 def test_without_the_api_the_kubelet_s_copy_counts(api: Api, lost: list[Member]) -> None:
     api.denied = {"GET"}
     for member in lost:
-        member.start(environment={FENCE_VARIABLE: api.fence["data"]["recovery"]})
+        member.start(environment={"ESKER_FENCE": api.fence["data"]["recovery"]})
     assert_fenced(*lost)
 
 
@@ -236,8 +266,7 @@ def test_a_former_survivor_is_kept_instead_of_an_unrelated_history(
     write(old, "")
     managed.restore()
     old.kill()
-    old.wipe()
-    volume.rename(old.data_dir)
+    put_back(old, volume)
     old.start()
     assert "as in n1#2" in says(old, "the spec names n1 as the survivor")
     managed.specify(survivor="n1#2")
@@ -276,8 +305,7 @@ def test_a_new_cluster_passes_the_fence(managed: Managed, lost: list[Member]) ->
     managed.restart()
     assert value_of(lost[1], b"history") == b"new"
     kill_together(*managed.cluster)
-    lost[0].wipe()
-    volume.rename(lost[0].data_dir)
+    put_back(lost[0], volume)
     lost[0].start()
     assert_fenced(lost[0])
 
@@ -310,7 +338,7 @@ def test_an_empty_member_waits_for_those_that_the_spec_has_dropped(
     managed.specify([first])
     first.flags["initial-cluster"] = f"n1={first.peer_url}"
     first.wipe()
-    first.start(environment={ROSTER_VARIABLE: "n1,n2,n3"} if denied else {})
+    first.start(environment={"ESKER_ROSTER": "n1,n2,n3"} if denied else {})
     says(first, "has dropped members that may have it: n2, n3")
     api.denied = set()
     managed.specify([first, *others])
@@ -329,8 +357,7 @@ def test_an_old_volume_does_not_repeat_a_restore_without_the_dropped_members(
     first.client.put(b"history", b"real")
     api.wait_roster("n1,n2,n3")
     kill_together(first, *others)
-    first.wipe()
-    volume.rename(first.data_dir)
+    put_back(first, volume)
     managed.specify([first], restore=snapshot)
     first.start()
     says(first, "has dropped members that may have it: n2, n3")
@@ -354,8 +381,7 @@ def test_a_new_cluster_does_not_repeat_a_restore_without_the_dropped_members(
     api.wait_roster("n1,n2,n3")
     kill_together(first, *others)
     for member, volume in zip(others, volumes, strict=True):
-        member.wipe()
-        volume.rename(member.data_dir)
+        put_back(member, volume)
     managed.specify([first], restore=snapshot)
     first.start()
     says(first, "has dropped members that may have it: n2, n3")
@@ -397,11 +423,49 @@ def test_the_roster_follows_the_members(api: Api, managed: Managed) -> None:
     api.wait_roster("n1,n2,n3")
     api.denied = {"PATCH"}
     managed.scale(1)
-    says(managed.cluster[0], "cannot write the members' names")
+    says(managed.cluster[0], "cannot write the roster")
     api.denied = set()
     api.wait_roster("n1")
     api.fence = None
     api.wait_roster("n1")
+
+
+@pytest.mark.parametrize(
+    ("listed", "denied"), [(1, set()), (3, {"GET"})], ids=["API", "kubelet's copy"]
+)
+def test_a_volume_from_before_a_scale_up_does_not_serve_alone(
+    api: Api, managed: Managed, outgrown: Member, listed: int, denied: set[str]
+) -> None:
+    api.denied = denied
+    managed.specify(managed.machines[:listed])
+    outgrown.start(environment={"ESKER_VOTERS": api.fence_data()["voters"]} if denied else {})
+    says(outgrown, OUTGROWN)
+    assert outgrown.connect().send("GET", "/readyz")[0] == 503
+    api.denied = set()
+    managed.scale(3)
+    assert value_of(outgrown, b"history") == b"real"
+
+
+def test_a_volume_from_before_a_scale_up_can_be_the_survivor(
+    managed: Managed, outgrown: Member
+) -> None:
+    managed.specify([outgrown])
+    outgrown.start()
+    assert "survivor=" in says(outgrown, OUTGROWN)
+    managed.specify(survivor=outgrown.name)
+    outgrown.wait_healthy()
+    managed.specify(managed.machines, survivor=outgrown.name)
+    wait_whole(managed.cluster.start())
+    assert [value_of(member, b"history") for member in managed.cluster] == [b"copied"] * 3
+
+
+def test_a_scale_down_that_the_fence_has_missed_holds_nobody_up(api: Api, managed: Managed) -> None:
+    api.wait_voters(3)
+    api.denied = {"PATCH"}
+    managed.scale(1)
+    managed.cluster[0].client.put(b"history", b"real")
+    managed.restart()
+    assert value_of(managed.cluster[0], b"history") == b"real"
 
 
 def test_a_new_cluster_keeps_its_writes_if_the_old_one_serves_meanwhile(
@@ -470,6 +534,17 @@ async def test_a_deleted_fence_holds_until_the_request_before_it_is_in_force(
     assert (source.fence, source.roster) == ("earlier", {"a", "b"})
     await source.refresh()
     assert source.spec and source.spec.recovery and not source.fence and not source.roster
+
+
+async def test_the_voters_are_written_only_if_they_have_changed(api: Api, tmp_path: Path) -> None:
+    api.spec = tmp_path / "spec.yaml"
+    api.spec.write_text("members: a=http://a:1")
+    api.fence = {"data": {"voters": "edited by hand"}}
+    source = SpecSource(load(["--cluster-spec=configmap:esker"], {}))
+    for count, index, written in [(3, 10, 10), (3, 20, 10), (5, 30, 30)]:
+        await source.refresh()
+        await source.update_voters(Voters(count, index))
+        assert json.loads(api.fence_data()["voters"])["index"] == written
 
 
 @pytest.mark.parametrize("cause", ["restored by hand", "damaged"])

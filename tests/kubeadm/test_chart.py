@@ -253,6 +253,7 @@ def test_replicas_is_lowered_to_an_empty_pod(release: Release) -> None:
     release.wait_log("esker-0", "has dropped members that may have it: esker-1, esker-2")
     variables = release.shell("kubectl exec esker-0 -- env").splitlines()
     assert "ESKER_ROSTER=esker-0,esker-1,esker-2" in variables
+    assert any(line.startswith('ESKER_VOTERS={"count":3,') for line in variables)
     release.set("replicas=3")
     release.wait_members(3)
     assert release.ctl("get history --print-value-only") == "real"
@@ -373,7 +374,8 @@ def test_a_recovery_is_abandoned(release: Release) -> None:
     release.shell("kubectl delete configmap esker-fence")
     release.wait_members(3)
     assert release.ctl("get history --print-value-only") == "old"
-    assert release.kubeadm.get("configmap esker-fence")["data"].keys() == {"recovery", "roster"}
+    fence = release.kubeadm.get("configmap esker-fence")["data"]
+    assert fence.keys() == {"recovery", "roster", "voters"}
     release.set("survivor=")
 
 

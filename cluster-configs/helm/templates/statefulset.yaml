@@ -66,7 +66,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # These three are for a start while the Kubernetes API is down.
+            # These four are for a start while the Kubernetes API is down.
             - name: ETCD_INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}, key: members }
@@ -76,6 +76,9 @@ spec:
             - name: ESKER_ROSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}-fence, key: roster, optional: true }
+            - name: ESKER_VOTERS
+              valueFrom:
+                configMapKeyRef: { name: {{ $name }}-fence, key: voters, optional: true }
             {{- $own := printf "%s://$(ETCD_NAME).%s" $scheme $domain }}
             {{- $settings := dict
               "data-dir" "/var/lib/esker/data"

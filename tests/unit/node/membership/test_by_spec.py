@@ -9,11 +9,18 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.config.load import load
-from esker.node.membership.by_spec import decide_by_spec, heed_fence, heed_roster
+from esker.node.membership.by_spec import decide_by_spec, heed_fence, heed_roster, heed_voters
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import Recovery, Spec, SpecSource, parse_spec, restore_request
+from esker.node.membership.spec import (
+    Recovery,
+    Spec,
+    SpecSource,
+    Voters,
+    parse_spec,
+    restore_request,
+)
 from esker.node.membership.survey import announcement
 from esker.raft.core.types import Position
 from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
@@ -263,6 +270,34 @@ def test_only_a_survivor_with_data_recovers_without_a_dropped_member(
     assert heed_roster({"n1", "n2"}, flags, decision) == decision
     expected = Reason.REQUESTED if (kind, recovery) == ("intact", SURVIVOR) else Reason.DROPPED
     assert heed_roster({"n1", "n4"}, flags, decision).reason is expected
+
+
+@pytest.mark.parametrize(
+    ("changes", "has_leader", "waits"),
+    [
+        pytest.param({}, False, True, id="three voters"),
+        pytest.param({}, True, False, id="follows a leader"),
+        pytest.param({"members": [N1]}, True, True, id="only voter"),
+        pytest.param({"members": [N1, replace(N2, isLearner=True)]}, True, True, id="growing"),
+        pytest.param({"members": [replace(N1, isLearner=True), N2]}, False, False, id="learner"),
+        pytest.param({"position": Position(1, 1, 199)}, False, True, id="log just behind"),
+        pytest.param({"position": Position(1, 1, 200)}, False, False, id="current log"),
+        pytest.param({"position": Position(1, 1, 200), "origin": 9}, True, True, id="another log"),
+        pytest.param({"fence": "r"}, False, False, id="recovered since"),
+    ],
+)
+def test_files_from_before_a_scale_up(
+    changes: dict[str, Any], has_leader: bool, waits: bool
+) -> None:
+    own, opening = files("n1", **changes), Decision(Action.OPEN, Reason.INTACT)
+    heard = Heard([Report(replace(real_state("n3"), has_leader=has_leader), url("n3"))])
+    expected = Decision(Action.WAIT, Reason.OUTGROWN) if waits else opening
+    assert heed_voters(Voters(5, 200, ORIGIN), own, heard, opening) == expected
+
+
+def test_a_member_that_is_only_behind_does_not_wait_for_a_leader() -> None:
+    opening = Decision(Action.OPEN, Reason.INTACT)
+    assert heed_voters(Voters(3, 200, ORIGIN), files("n1"), Heard(), opening) == opening
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
