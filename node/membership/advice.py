@@ -65,8 +65,8 @@ _FENCED_SURVIVOR = Advice(
     "a choice between two histories",
 )
 _FENCED_UNRECORDED = Advice(
-    "{data_dir} was restored by hand, or its record of recoveries is damaged, so it may be from"
-    " before the last recovery. If other members have the data that you want, give this one an"
+    "{data_dir} was restored by hand, or its record of recoveries is damaged, so it may not be"
+    " the current history. If other members have the data that you want, give this one an"
     " empty volume. To serve this directory, first give an empty volume to each member that may"
     " have another history, including those that are down. Then run `kubectl delete configmap"
     " {fence}`",
@@ -387,7 +387,7 @@ def advise(
     advice = _NEW_ID if needs_id else _ADVICE[decision.reason]
     if decision.reason is Reason.NO_REPAIR and config.force_new_cluster and directory.is_empty:
         advice = _EMPTY_FORCED
-    if decision.reason is Reason.FENCED and directory.has_lost_record:
+    if decision.reason in (Reason.FENCED, Reason.OUTGROWN) and directory.has_lost_record:
         advice = _FENCED_UNRECORDED
     if decision.reason is Reason.FENCED and decision.recovery:
         advice = _FENCED_SURVIVOR

@@ -123,24 +123,35 @@ def heed_roster(roster: set[str], flags: Flags, decision: Decision) -> Decision:
 
 
 def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: Decision) -> Decision:
-    """Wait, if `decision` would open a voter's files from before the cluster grew to `voters`.
+    """Wait, if `decision` would open files that the cluster has outgrown.
 
-    Such copies have a smaller quorum, which need not overlap with the cluster's. A member that has
-    merely missed the scale-up follows the leader once there is one, but an only voter would elect
-    itself. Files from before or after a recovery are up to `heed_fence`.
+    A member that has merely missed a scale-up follows the leader once there is one, but an only
+    voter would elect itself.
     """
     files = directory.state
-    known = [member.ID for member in files.members if not member.isLearner]
-    if decision.action is not Action.OPEN or files.member not in known:
+    if decision.action is not Action.OPEN or (len(files.voters) > 1 and heard.has_leader(files)):
         return decision
-    if len(known) >= voters.count or files.fence != voters.fence:
-        return decision
-    # The log decides: it may be ahead of the database, or have a scale-down that the fence lacks.
-    has_same_log = voters.origin == (files.origin or directory.logged_origin)
-    is_current = has_same_log and files.position.last_index >= voters.index
-    if is_current or (len(known) > 1 and heard.has_leader(files)):
-        return decision
-    return Decision(Action.WAIT, Reason.OUTGROWN)
+    if is_outgrown(files, voters, files.origin or directory.logged_origin):
+        return Decision(Action.WAIT, Reason.OUTGROWN)
+    return decision
+
+
+def is_outgrown(files: Description, voters: Voters, origin: int) -> bool:
+    """Whether these are a voter's files from before the cluster grew to `voters`. `origin` is that
+    of their log.
+
+    Such copies have a smaller quorum, which need not overlap with the cluster's. Files from before
+    or after a recovery are up to `heed_fence`.
+    """
+    added = voters.count - len(files.voters)
+    if added <= 0 or files.member not in files.voters or files.fence != voters.fence:
+        return False
+    if origin != voters.origin:
+        return True
+    if added == 1 and len(files.voters) > 1:
+        return False  # The quorums overlap, and the cluster may need this member's vote.
+    # The log may be ahead of the database, or have a scale-down that the fence lacks.
+    return files.position.last_index < voters.index
 
 
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:

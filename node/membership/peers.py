@@ -99,6 +99,10 @@ class Description(msgspec.Struct):
         return urls_of(self.members)
 
     @property
+    def voters(self) -> list[int]:
+        return [member.ID for member in self.members if not member.isLearner]
+
+    @property
     def dropped_urls(self) -> frozenset[str]:
         """The former URLs that are no member's now. Empty if the cluster has left all of them."""
         return past_at(self.urls, self.former_urls) - self.urls

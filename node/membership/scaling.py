@@ -21,6 +21,7 @@ from esker.node.api.messages import Member
 from esker.node.api.status import status_of
 from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
+from esker.node.membership.by_spec import is_outgrown
 from esker.node.membership.peers import Description
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.membership.spec import Spec, SpecSource, Voters, restore_request
@@ -40,8 +41,8 @@ LEAVE_SECONDS = 50.0
 
 class Scaling(Feature):
     """`description()` is this member's. `restart(reason)` is called if the spec requests a
-    recovery, which only a starting member can take part in, or if this member has missed one.
-    `record_restores` is `SeenRestores.update`.
+    recovery, which only a starting member can take part in, or if the fence shows that this
+    member's files are out of date. `record_restores` is `SeenRestores.update`.
     """
 
     def __init__(
@@ -109,6 +110,8 @@ class Scaling(Feature):
                     )
             if (fence := self._source.fence) and fence != self._description().fence:
                 self._restart(f"the cluster was recovered without this member ({fence})")
+            elif self._consensus.is_leader and self._is_outgrown():
+                self._restart("the cluster has grown without this member")
             elif (spec := self._source.current) and self._consensus.is_leader:
                 await self._update_fence(spec)
                 try:
@@ -118,14 +121,19 @@ class Scaling(Feature):
                     self._warnings.warn(f"cannot change the members yet: {status_of(error).text}")
             await asyncio.sleep(STEP_SECONDS)
 
+    def _is_outgrown(self) -> bool:
+        """A cluster that has just been founded replaces the voters of another origin instead."""
+        own, voters = self._description(), self._source.voters
+        return own.origin == voters.origin and is_outgrown(own, voters, own.origin)
+
     async def _update_fence(self, spec: Spec) -> None:
         # The spec's names count too: after a recovery, some have data but no seat yet.
         names = {member.name for member in self._members.list() if member.name}
         await self._source.update_roster(names.union(spec.members))
         own = self._description()
         if own.origin:
-            count = sum(not member.isLearner for member in own.members)
-            await self._source.update_voters(Voters(count, own.index, own.origin, own.fence))
+            voters = Voters(len(own.voters), own.index, own.origin, own.fence)
+            await self._source.update_voters(voters)
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""

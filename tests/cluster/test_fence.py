@@ -446,6 +446,17 @@ def test_a_volume_from_before_a_scale_up_does_not_serve_alone(
     assert value_of(outgrown, b"history") == b"real"
 
 
+def test_a_volume_from_before_a_scale_up_stops_once_it_has_seen_the_fence(
+    api: Api, outgrown: Member
+) -> None:
+    api.denied = {"GET"}
+    outgrown.start()
+    outgrown.wait_healthy()
+    api.denied = set()
+    says(outgrown, OUTGROWN)
+    api.wait_voters(3)
+
+
 def test_a_volume_from_before_a_scale_up_can_be_the_survivor(
     managed: Managed, outgrown: Member
 ) -> None:
@@ -566,6 +577,22 @@ def test_a_lost_record(api: Api, managed: Managed, lost: list[Member], cause: st
     api.fence = None
     wait_whole(managed.cluster)
     assert value_of(lost[0], b"history") == b"recovered"
+
+
+def test_one_member_of_three_is_restored_by_hand(api: Api, managed: Managed) -> None:
+    first, *others = managed.cluster
+    first.client.put(b"history", b"saved")
+    snapshot = save(first)
+    api.wait_voters(3)
+    kill_together(first, *others)
+    first.wipe()
+    restore(first, snapshot, first)
+    first.start()
+    says(first, "kubectl delete configmap esker-fence")
+    managed.lose(*others)
+    api.fence = None
+    wait_whole(managed.cluster)
+    assert value_of(others[0], b"history") == b"saved"
 
 
 @pytest.mark.parametrize("key", ["survivor", "restore"])

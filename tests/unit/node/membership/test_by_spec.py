@@ -295,9 +295,10 @@ def test_files_from_before_a_scale_up(
     assert heed_voters(Voters(5, 200, ORIGIN), own, heard, opening) == expected
 
 
-def test_a_member_that_is_only_behind_does_not_wait_for_a_leader() -> None:
+@pytest.mark.parametrize("count", [3, 4], ids=["no change", "one promotion"])
+def test_a_member_that_is_only_behind_does_not_wait_for_a_leader(count: int) -> None:
     opening = Decision(Action.OPEN, Reason.INTACT)
-    assert heed_voters(Voters(3, 200, ORIGIN), files("n1"), Heard(), opening) == opening
+    assert heed_voters(Voters(count, 200, ORIGIN), files("n1"), Heard(), opening) == opening
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
