@@ -50,13 +50,7 @@ class TlsSockets(PlainSockets):
     async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
         if not url.tls:
             return await super().connect(url, new_protocol)
-        transport, _ = await asyncio.get_running_loop().create_connection(
-            asyncio.Protocol,
-            url.address or url.host,
-            url.port,
-            ssl=self._dialer.context(),
-            server_hostname=url.host,
-        )
+        transport = await self._handshake(url)
         why = self._dialer.name_mismatch(certificate_of(transport))
         if why or transport.is_closing():
             transport.abort()
@@ -65,3 +59,17 @@ class TlsSockets(PlainSockets):
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
         return transport
+
+    async def _handshake(self, url: PeerUrl) -> asyncio.Transport:
+        """Connect first, and then start TLS. If uvloop does both in one call and that is canceled,
+        it may write to the closed socket, and log a traceback.
+        """
+        loop, context = asyncio.get_running_loop(), self._dialer.context()
+        host = url.address or url.host
+        plain, protocol = await loop.create_connection(asyncio.Protocol, host, url.port)
+        secure = None
+        if not plain.is_closing():
+            secure = await loop.start_tls(plain, protocol, context, server_hostname=url.host)
+        if secure is None:
+            raise ConnectionResetError("the connection was closed during the TLS handshake")
+        return secure

@@ -17,7 +17,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.net.peer_sockets import TlsSockets, peer_sockets
 from esker.node.net.tls import client_listener, peer_dialer, peer_listener
 from esker.node.net.tls_listener import listen_tls
-from esker.raft.net.sockets import Sockets
+from esker.raft.net.sockets import PeerUrl, Sockets
 from tests.cluster.certificates import Authority
 from tests.unit.raft.transport_fixture import (
     Member,
@@ -138,6 +138,36 @@ def test_a_certificate_with_a_disallowed_name(
         caplog.clear()
         run(no_connection, TlsSockets(side, other), TlsSockets(side, other))
         assert "the common name of its certificate is 'member', not 'somebody'" in caplog.text
+
+
+async def canceled_dial(sockets: TlsSockets) -> None:
+    """The reply arrives before the task resumes, as it does if the process is preempted."""
+    server, client = (role.context() for role in sockets.roles)
+    wrap_bio = client.wrap_bio
+
+    def cancel_and_reply(incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **options: Any) -> Any:
+        dial.cancel()
+        session = wrap_bio(incoming, outgoing, **options)
+        peer = ssl.SSLContext.wrap_bio(server, outgoing, incoming, server_side=True)
+        for side in (session, peer):
+            with pytest.raises(ssl.SSLWantReadError):
+                side.do_handshake()
+        return session
+
+    client.wrap_bio = cancel_and_reply
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        host, port = listener.getsockname()
+        url = PeerUrl(host=host, port=port, tls=True)
+        dial = asyncio.create_task(sockets.connect(url, asyncio.Protocol))
+        with pytest.raises(asyncio.CancelledError):
+            await dial
+
+
+def test_a_dial_that_is_canceled_during_the_handshake_logs_nothing(
+    run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    run(canceled_dial, peer_sockets(config_of(ours)))
+    assert caplog.text == ""
 
 
 async def without_certificates() -> None:
