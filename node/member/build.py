@@ -58,6 +58,7 @@ from esker.node.storage.divergence import lost_writes_message, record_divergence
 from esker.node.storage.recovery import Recoveries, SeenRestores
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
+from esker.raft.core.types import Position
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.discovery import Discovery
@@ -176,8 +177,13 @@ class Builder:
         heard: Heard,
         waiting: Waiting,
         alert: Callable[[Directory, Decision], None],
+        *,
+        floor: Position,
     ) -> RunningMember:
-        """`heard` is what the member has heard while starting. For `alert`, see `Lookout`."""
+        """`heard` is what the member has heard while starting. For `alert`, see `Lookout`.
+
+        `floor` raises the directory's own floor for as long as this member runs.
+        """
         config, seams, sockets = self._config, self._seams, self._sockets
         opened, replica = loaded.opened, loaded.replica
         step_down = StepDown(config, self._shutdown)
@@ -201,7 +207,7 @@ class Builder:
             sockets,
             observe=self._histograms.observe_round_trip,
         )
-        parts, wal = self._join_raft(opened, replica, transport)
+        parts, wal = self._join_raft(opened, replica, transport, floor)
         certificates = CertificateExpiry([role.expiry for role in self._tls_roles if role])
         repairs = Repairs(parts.consensus, replica.applier.members, parts.member_changes)
         lookout = Lookout(
@@ -309,7 +315,7 @@ class Builder:
         )
 
     def _join_raft(
-        self, opened: Opened, replica: Replica, transport: TcpTransport
+        self, opened: Opened, replica: Replica, transport: TcpTransport, floor: Position
     ) -> tuple[Parts, WalThread]:
         """Wire the Raft driver to the replica, the WAL and the transport, and create the rest."""
         config, seams, histograms = self._config, self._seams, self._histograms
@@ -336,7 +342,7 @@ class Builder:
         )
         peer_rpc = PeerRpc(transport)
         driver = RaftDriver(
-            self._driver_config(identity, replica.proposals),
+            self._driver_config(identity, replica.proposals, floor),
             state=opened.wal_state,
             applied=replica.applied_index,
             conf_state=replica.applier.members.conf_state,
@@ -365,11 +371,13 @@ class Builder:
         )
         return parts, wal
 
-    def _driver_config(self, identity: MemberIdentity, proposals: Proposals) -> DriverConfig:
+    def _driver_config(
+        self, identity: MemberIdentity, proposals: Proposals, floor: Position
+    ) -> DriverConfig:
         config, heartbeat = self._config, self._config.heartbeat_interval
         core = Config(
             id=identity.member_id,
-            floor=identity.floor,
+            floor=Position.furthest(identity.floor, floor),
             election_ticks=max(2, config.election_timeout // heartbeat),
             heartbeat_ticks=1,
             jitter=self._seams.jitter,

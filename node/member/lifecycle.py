@@ -209,7 +209,9 @@ class _Lifecycle:
             loaded = await files.create(None, decision.floor)
         else:
             loaded = await files.create(self._prepare_join(decision), decision.floor)
-        return self._builder.assemble(loaded, self._survey.flags, heard, self._waiting, self._alert)
+        return self._builder.assemble(
+            loaded, self._survey.flags, heard, self._waiting, self._alert, floor=decision.floor
+        )
 
     def _decide(self, heard: Heard) -> Decision:
         config, found = self._config, self._files.found

@@ -28,6 +28,7 @@ from esker.node.membership.facts import (
 from esker.node.membership.kinship import share_an_ancestor
 from esker.node.membership.peers import Description
 from esker.node.membership.spec import Recovery, Spec, Voters
+from esker.raft.core.types import Position
 
 SILENCE_SECONDS = 10.0
 """How long a recovery waits for a silent member, which may be restarting with more recent data."""
@@ -126,14 +127,19 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     """Wait, if `decision` would open files that the cluster has outgrown.
 
     A member that has merely missed a scale-up follows the leader once there is one, but an only
-    voter would elect itself.
+    voter would elect itself. That leader may fail at once, so the entry in `voters` becomes the
+    member's floor. It is committed, and so holds up no rightful candidate.
     """
     files = directory.state
-    if decision.action is not Action.OPEN or (len(files.voters) > 1 and heard.has_leader(files)):
+    origin = files.origin or directory.logged_origin
+    if decision.action is not Action.OPEN or not is_outgrown(files, voters, origin):
         return decision
-    if is_outgrown(files, voters, files.origin or directory.logged_origin):
+    if len(files.voters) == 1 or not heard.has_leader(files):
         return Decision(Action.WAIT, Reason.OUTGROWN)
-    return decision
+    leading = (report.state for report in heard.reports if report.state.has_leader)
+    if not any(state.origin == voters.origin and files.is_same_cluster(state) for state in leading):
+        return decision  # The entry is in the log of an earlier cluster.
+    return decision._replace(floor=Position(last_term=voters.term, last_index=voters.index))
 
 
 def is_outgrown(files: Description, voters: Voters, origin: int) -> bool:

@@ -132,7 +132,7 @@ class Scaling(Feature):
         await self._source.update_roster(names.union(spec.members))
         own = self._description()
         if own.origin:
-            voters = Voters(len(own.voters), own.index, own.origin, own.fence)
+            voters = Voters(len(own.voters), own.index, own.origin, own.fence, own.lineage.term)
             await self._source.update_voters(voters)
 
     async def prepare_stop(self) -> None:

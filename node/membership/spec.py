@@ -113,7 +113,7 @@ def fence_name(place: str) -> str:
 
 
 class Voters(msgspec.Struct, frozen=True):
-    """A cluster has had `count` voters since log entry `index`, at the latest.
+    """A cluster has had `count` voters since the log entry at `index` and `term`, at the latest.
 
     `origin` and `fence` say which cluster, as in a `Description`.
     """
@@ -122,6 +122,7 @@ class Voters(msgspec.Struct, frozen=True):
     index: int = 0
     origin: int = 0
     fence: str = ""
+    term: int = 0
 
 
 class SpecSource:
@@ -220,9 +221,9 @@ class SpecSource:
         await self._update("roster", ",".join(sorted(names)))
 
     async def update_voters(self, voters: Voters) -> None:
-        """Like `update_roster`. If only the index has changed, the earlier one stays."""
+        """Like `update_roster`. If only the entry has changed, the earlier one stays."""
         known = self.voters
-        if msgspec.structs.replace(voters, index=known.index) == known:
+        if msgspec.structs.replace(voters, index=known.index, term=known.term) == known:
             voters = known
         self._keys["voters"] = msgspec.json.encode(voters).decode()
         await self._update("voters", self._keys["voters"])

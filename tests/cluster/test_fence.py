@@ -457,6 +457,35 @@ def test_a_volume_from_before_a_scale_up_stops_once_it_has_seen_the_fence(
     api.wait_voters(3)
 
 
+def test_old_volumes_elect_nobody_if_the_leader_that_they_heard_of_is_gone(
+    api: Api, new_cluster: NewCluster
+) -> None:
+    cluster = new_cluster(5, cluster_spec="configmap:esker", log_level="debug")
+    *copied, leader, follower, slow = cluster
+    slow.flags["election-timeout"] = "50000"  # It goes on reporting a leader that has frozen.
+    api.spec = leader.directory.parent / "spec.yaml"
+    managed = Managed(cluster, 3)
+    kill_together(*copied)
+    volumes = [shutil.copytree(each.data_dir, each.directory / "volume") for each in copied]
+    managed.scale(5)
+    api.wait_voters(5)
+    cluster.wait_leader().client.move_leader(leader.id)
+    kill_together(*copied)
+    leader.client.put(b"history", b"real")
+    leader.pause()
+    follower.pause()
+    for member, volume in zip(copied, volumes, strict=True):
+        put_back(member, volume)
+        member.start()
+    for member in copied:
+        says(member, "does not campaign: its log is below the floor")
+        assert "has grown without this member" not in member.log()
+    leader.resume()
+    follower.resume()
+    wait_whole(cluster)
+    assert [value_of(member, b"history") for member in cluster] == [b"real"] * 5
+
+
 def test_a_volume_from_before_a_scale_up_can_be_the_survivor(
     managed: Managed, outgrown: Member
 ) -> None:
@@ -554,7 +583,7 @@ async def test_the_voters_are_written_only_if_they_have_changed(api: Api, tmp_pa
     source = SpecSource(load(["--cluster-spec=configmap:esker"], {}))
     for count, index, written in [(3, 10, 10), (3, 20, 10), (5, 30, 30)]:
         await source.refresh()
-        await source.update_voters(Voters(count, index))
+        await source.update_voters(Voters(count, index, term=index))
         assert json.loads(api.fence_data()["voters"])["index"] == written
 
 

@@ -276,7 +276,6 @@ def test_only_a_survivor_with_data_recovers_without_a_dropped_member(
     ("changes", "has_leader", "waits"),
     [
         pytest.param({}, False, True, id="three voters"),
-        pytest.param({}, True, False, id="follows a leader"),
         pytest.param({"members": [N1]}, True, True, id="only voter"),
         pytest.param({"members": [N1, replace(N2, isLearner=True)]}, True, True, id="growing"),
         pytest.param({"members": [replace(N1, isLearner=True), N2]}, False, False, id="learner"),
@@ -293,6 +292,21 @@ def test_files_from_before_a_scale_up(
     heard = Heard([Report(replace(real_state("n3"), has_leader=has_leader), url("n3"))])
     expected = Decision(Action.WAIT, Reason.OUTGROWN) if waits else opening
     assert heed_voters(Voters(5, 200, ORIGIN), own, heard, opening) == expected
+
+
+@pytest.mark.parametrize("origin", [ORIGIN, 0], ids=["published", "not yet published"])
+@pytest.mark.parametrize(
+    ("counted", "floor"),
+    [(ORIGIN, Position(0, 7, 200)), (9, Position())],
+    ids=["the same cluster", "an earlier cluster"],
+)
+def test_files_from_before_a_scale_up_follow_a_leader(
+    origin: int, counted: int, floor: Position
+) -> None:
+    own, opening = files("n1", origin=origin), Decision(Action.OPEN, Reason.INTACT)
+    heard = Heard([Report(replace(real_state("n3"), has_leader=True), url("n3"))])
+    decision = heed_voters(Voters(5, 200, counted, term=7), own, heard, opening)
+    assert decision == opening._replace(floor=floor)
 
 
 @pytest.mark.parametrize("count", [3, 4], ids=["no change", "one promotion"])
