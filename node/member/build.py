@@ -257,7 +257,7 @@ class Builder:
             transport=parts.transport,
             discovery=self.discovery,
             record_restores=self.restores.update,
-            description=lambda: lookout.directory().state,
+            directory=lookout.directory,
             restart=lambda reason: self._shutdown.fail(Restart(reason)),
         )
 

@@ -455,7 +455,7 @@ class _Lifecycle:
 
     def complete(self, memory: Memory) -> Memory:
         """Add what every restart takes along, whatever its reason."""
-        fence = self._source.fence if self._source else None
+        fence = self._source.keys if self._source else None
         return msgspec.structs.replace(memory, fence=fence, files=self._files.seen_files)
 
     async def end(self) -> None:

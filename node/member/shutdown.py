@@ -47,7 +47,7 @@ class Memory(msgspec.Struct, frozen=True):
 
     suspicion: str = ""
     former: Description | None = None
-    fence: str | None = None
+    fence: dict[str, str] | None = None
     files: SeenFiles = SeenFiles.NEVER
 
 

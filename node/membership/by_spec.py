@@ -124,40 +124,43 @@ def heed_roster(roster: set[str], flags: Flags, decision: Decision) -> Decision:
 
 
 def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: Decision) -> Decision:
-    """Wait, if `decision` would open files that the cluster has outgrown.
+    """Wait or set a floor, if `decision` would open files that the cluster has outgrown.
 
     A member that has merely missed a scale-up follows the leader once there is one, but an only
     voter would elect itself. That leader may fail at once, so the entry in `voters` becomes the
     member's floor. It is committed, and so holds up no rightful candidate.
     """
-    files = directory.state
-    origin = files.origin or directory.logged_origin
-    if decision.action is not Action.OPEN or not is_outgrown(files, voters, origin):
+    if decision.action is not Action.OPEN or not is_outgrown(directory, voters):
         return decision
-    if len(files.voters) == 1 or not heard.has_leader(files):
+    files, floor = directory.state, Position(last_term=voters.term, last_index=voters.index)
+    origin = files.origin or directory.logged_origin
+    is_behind = origin == voters.origin and files.position.last < floor.last
+    # Any member may miss one promotion, and the cluster may need its vote.
+    is_needed = is_behind and len(files.voters) == voters.count - 1
+    if len(files.voters) == 1 or not (is_needed or heard.has_leader(files)):
         return Decision(Action.WAIT, Reason.OUTGROWN)
-    leading = (report.state for report in heard.reports if report.state.has_leader)
-    if not any(state.origin == voters.origin and files.is_same_cluster(state) for state in leading):
-        return decision  # The entry is in the log of an earlier cluster.
-    return decision._replace(floor=Position(last_term=voters.term, last_index=voters.index))
+    peers = (report.state for report in heard.reports if files.is_same_cluster(report.state))
+    if voters.origin not in (origin, *(state.origin for state in peers)):
+        return decision  # The entry is in the log of another cluster.
+    return decision._replace(floor=floor)
 
 
-def is_outgrown(files: Description, voters: Voters, origin: int) -> bool:
-    """Whether these are a voter's files from before the cluster grew to `voters`. `origin` is that
-    of their log.
+def is_outgrown(directory: Directory, voters: Voters) -> bool:
+    """Whether these are a voter's files from before the cluster grew to `voters`.
 
     Such copies have a smaller quorum, which need not overlap with the cluster's. Files from before
     or after a recovery are up to `heed_fence`.
     """
-    added = voters.count - len(files.voters)
-    if added <= 0 or files.member not in files.voters or files.fence != voters.fence:
+    files = directory.state
+    has_fewer = files.member in files.voters and len(files.voters) < voters.count
+    if not has_fewer or files.fence != voters.fence:
         return False
-    if origin != voters.origin:
+    if (files.origin or directory.logged_origin) != voters.origin:
         return True
-    if added == 1 and len(files.voters) > 1:
-        return False  # The quorums overlap, and the cluster may need this member's vote.
-    # The log may be ahead of the database, or have a scale-down that the fence lacks.
-    return files.position.last_index < voters.index
+    if files.index < voters.index:
+        return files.position.last_index < voters.index  # The log may be ahead of the database.
+    # Unless the fence has missed a scale-down, a copy has gone on by itself.
+    return len(directory.removed) <= voters.removed
 
 
 def _would_compete(flags: Flags, directory: Directory, heard: Heard, cluster: Cluster) -> bool:

@@ -22,7 +22,7 @@ from esker.node.api.status import status_of
 from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
 from esker.node.membership.by_spec import is_outgrown
-from esker.node.membership.peers import Description
+from esker.node.membership.facts import Directory
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.membership.spec import Spec, SpecSource, Voters, restore_request
 from esker.node.membership.survey import ask
@@ -40,7 +40,7 @@ LEAVE_SECONDS = 50.0
 
 
 class Scaling(Feature):
-    """`description()` is this member's. `restart(reason)` is called if the spec requests a
+    """`directory()` is this member's. `restart(reason)` is called if the spec requests a
     recovery, which only a starting member can take part in, or if the fence shows that this
     member's files are out of date. `record_restores` is `SeenRestores.update`.
     """
@@ -55,7 +55,7 @@ class Scaling(Feature):
         transport: Transport,
         discovery: Discovery,
         record_restores: Callable[[str, Iterable[str]], None],
-        description: Callable[[], Description],
+        directory: Callable[[], Directory],
         restart: Callable[[str], None],
     ) -> None:
         self._source = source
@@ -65,7 +65,7 @@ class Scaling(Feature):
         self._transport = transport
         self._discovery = discovery
         self._record_restores = record_restores
-        self._description = description
+        self._directory = directory
         self._restart = restart
         self._now = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
@@ -108,7 +108,7 @@ class Scaling(Feature):
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
                     )
-            if (fence := self._source.fence) and fence != self._description().fence:
+            if (fence := self._source.fence) and fence != self._directory().state.fence:
                 self._restart(f"the cluster was recovered without this member ({fence})")
             elif self._consensus.is_leader and self._is_outgrown():
                 self._restart("the cluster has grown without this member")
@@ -123,16 +123,23 @@ class Scaling(Feature):
 
     def _is_outgrown(self) -> bool:
         """A cluster that has just been founded replaces the voters of another origin instead."""
-        own, voters = self._description(), self._source.voters
-        return own.origin == voters.origin and is_outgrown(own, voters, own.origin)
+        directory, voters = self._directory(), self._source.voters
+        return directory.state.origin == voters.origin and is_outgrown(directory, voters)
 
     async def _update_fence(self, spec: Spec) -> None:
         # The spec's names count too: after a recovery, some have data but no seat yet.
         names = {member.name for member in self._members.list() if member.name}
         await self._source.update_roster(names.union(spec.members))
-        own = self._description()
+        own = self._directory().state
         if own.origin:
-            voters = Voters(len(own.voters), own.index, own.origin, own.fence, own.lineage.term)
+            voters = Voters(
+                count=len(own.voters),
+                index=own.index,
+                term=own.lineage.term,
+                origin=own.origin,
+                fence=own.fence,
+                removed=len(self._members.removed()),
+            )
             await self._source.update_voters(voters)
 
     async def prepare_stop(self) -> None:
@@ -164,7 +171,7 @@ class Scaling(Feature):
     def _check_recovery(self, spec: Spec) -> None:
         if spec.recovery is None:
             return
-        if spec.recovery.request in self._description().recoveries:
+        if spec.recovery.request in self._directory().state.recoveries:
             log.info(
                 "the requested recovery has been carried out. To repeat it, give it a new #NUMBER",
                 extra={"request": spec.recovery.request},
@@ -180,7 +187,7 @@ class Scaling(Feature):
                     await self._changes.promote(member.ID, CLUSTER)
                     log.info("promoted a member", extra=_fields(member))
                 return
-        taken, own = urls_of(members), self._description()
+        taken, own = urls_of(members), self._directory().state
         wanted = {urls[0]: urls for urls in spec.members.values() if taken.isdisjoint(urls)}
         for offer, url in await ask(self._discovery, wanted):
             if offer.is_offer_to(own) and not offer.replaces:
@@ -213,7 +220,7 @@ class Scaling(Feature):
 
     async def _is_dropped_by_quorum(self, member: Member) -> bool:
         """Each machine may have its own copy of the spec, and the leader's may be out of date."""
-        own = self._description()
+        own = self._directory().state
         voters = {each.ID: each.peerURLs for each in own.members if not each.isLearner}
         urls = [url for number in voters.keys() - {own.member} for url in voters[number]]
         states = [own, *(report.state for report in await ask(self._discovery, urls))]

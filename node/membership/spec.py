@@ -115,7 +115,8 @@ def fence_name(place: str) -> str:
 class Voters(msgspec.Struct, frozen=True):
     """A cluster has had `count` voters since the log entry at `index` and `term`, at the latest.
 
-    `origin` and `fence` say which cluster, as in a `Description`.
+    `origin` and `fence` say which cluster, as in a `Description`. `removed` counts its former
+    members.
     """
 
     count: int = 0
@@ -123,6 +124,7 @@ class Voters(msgspec.Struct, frozen=True):
     origin: int = 0
     fence: str = ""
     term: int = 0
+    removed: int = 0
 
 
 class SpecSource:
@@ -132,18 +134,17 @@ class SpecSource:
     - `_latest`: the version that was read last, or None if that has failed. It comes into force
       when it is read again, because a file may have been half written.
     - `addresses`: in Kubernetes, the current IP addresses of the members' host names.
-    - `_keys`: the fence's keys in force. A new value counts at once. A deletion counts only once a
+    - `keys`: the fence's keys in force. A new value counts at once. A deletion counts only once a
       request that came before it is in force, or old members would serve in between.
     - `_latest_keys`: those that were read or written last.
 
-    The argument `fence` is that property's value from before a restart.
+    The argument `keys` has those from before a restart.
     """
 
-    def __init__(self, config: NodeConfig, fence: str | None = None) -> None:
-        self._keys = {key: os.environ.get(name, "") for key, name in FENCE_VARIABLES.items()}
-        if fence is not None:
-            self._keys["recovery"] = fence
-        self._latest_keys = dict(self._keys)
+    def __init__(self, config: NodeConfig, keys: Mapping[str, str] | None = None) -> None:
+        self.keys = {key: os.environ.get(name, "") for key, name in FENCE_VARIABLES.items()}
+        self.keys.update(keys or {})
+        self._latest_keys = dict(self.keys)
         self.spec: Spec | None = None
         self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
@@ -161,18 +162,18 @@ class SpecSource:
     @property
     def fence(self) -> str:
         """The name of the last recovery, or ""."""
-        return self._keys["recovery"]
+        return self.keys["recovery"]
 
     @property
     def roster(self) -> set[str]:
         """The names in the cluster or in the spec, as the leader last wrote them to the fence."""
-        return set(self._keys["roster"].split(",")) - {""}
+        return set(self.keys["roster"].split(",")) - {""}
 
     @property
     def voters(self) -> Voters:
         """As the leader last wrote them to the fence. The count is 0 if it has not."""
         try:
-            return msgspec.json.decode(self._keys["voters"] or "{}", type=Voters)
+            return msgspec.json.decode(self.keys["voters"] or "{}", type=Voters)
         except msgspec.DecodeError as error:
             self._warnings.warn(
                 f"ignoring the key `voters` of the ConfigMap {fence_name(self._place)} until the"
@@ -208,13 +209,13 @@ class SpecSource:
             self.spec = self._latest
         for key, value in self._latest_keys.items():
             if value or (self.current and not keys_before[key]):
-                self._keys[key] = value
+                self.keys[key] = value
         self._due_at = self._now() + POLL_SECONDS
 
     async def write_fence(self, recovery: str) -> None:
         """Put the name of a recovery in the fence. Raises OSError and ValueError."""
         await asyncio.to_thread(self._write, "recovery", recovery)
-        self._keys["recovery"] = self._latest_keys["recovery"] = recovery
+        self.keys["recovery"] = self._latest_keys["recovery"] = recovery
 
     async def update_roster(self, names: set[str]) -> None:
         """Put the members' names in the fence, if any, unless they are there. Log a failure."""
@@ -225,8 +226,8 @@ class SpecSource:
         known = self.voters
         if msgspec.structs.replace(voters, index=known.index, term=known.term) == known:
             voters = known
-        self._keys["voters"] = msgspec.json.encode(voters).decode()
-        await self._update("voters", self._keys["voters"])
+        self.keys["voters"] = msgspec.json.encode(voters).decode()
+        await self._update("voters", self.keys["voters"])
 
     async def _update(self, key: str, value: str) -> None:
         fence = fence_name(self._place)

@@ -449,10 +449,14 @@ def test_a_volume_from_before_a_scale_up_does_not_serve_alone(
 def test_a_volume_from_before_a_scale_up_stops_once_it_has_seen_the_fence(
     api: Api, outgrown: Member
 ) -> None:
+    """By then its log is the longer one, and the API is gone again when it has restarted."""
     api.denied = {"GET"}
     outgrown.start()
     outgrown.wait_healthy()
+    write(outgrown, "")
     api.denied = set()
+    says(outgrown, "has grown without this member")
+    api.denied = {"GET"}
     says(outgrown, OUTGROWN)
     api.wait_voters(3)
 
@@ -460,7 +464,9 @@ def test_a_volume_from_before_a_scale_up_stops_once_it_has_seen_the_fence(
 def test_old_volumes_elect_nobody_if_the_leader_that_they_heard_of_is_gone(
     api: Api, new_cluster: NewCluster
 ) -> None:
-    cluster = new_cluster(5, cluster_spec="configmap:esker", log_level="debug")
+    cluster = new_cluster(
+        5, cluster_spec="configmap:esker", log_level="debug", election_timeout=3000
+    )
     *copied, leader, follower, slow = cluster
     slow.flags["election-timeout"] = "50000"  # It goes on reporting a leader that has frozen.
     api.spec = leader.directory.parent / "spec.yaml"

@@ -309,10 +309,26 @@ def test_files_from_before_a_scale_up_follow_a_leader(
     assert decision == opening._replace(floor=floor)
 
 
-@pytest.mark.parametrize("count", [3, 4], ids=["no change", "one promotion"])
-def test_a_member_that_is_only_behind_does_not_wait_for_a_leader(count: int) -> None:
+@pytest.mark.parametrize(
+    ("count", "floor"),
+    [(3, Position()), (4, Position(0, 7, 200))],
+    ids=["no change", "one promotion"],
+)
+def test_a_member_that_is_only_behind_does_not_wait_for_a_leader(
+    count: int, floor: Position
+) -> None:
     opening = Decision(Action.OPEN, Reason.INTACT)
-    assert heed_voters(Voters(count, 200, ORIGIN), files("n1"), Heard(), opening) == opening
+    decision = heed_voters(Voters(count, 200, ORIGIN, term=7), files("n1"), Heard(), opening)
+    assert decision == opening._replace(floor=floor)
+
+
+@pytest.mark.parametrize(("removed", "action"), [([8], Action.WAIT), ([8, 9], Action.OPEN)])
+def test_only_a_removal_explains_fewer_voters_in_a_longer_log(
+    removed: list[int], action: Action
+) -> None:
+    own = files("n1", index=300, position=Position(7, 7, 300))._replace(removed=removed)
+    voters = Voters(4, 200, ORIGIN, term=7, removed=1)
+    assert heed_voters(voters, own, Heard(), Decision(Action.OPEN, Reason.INTACT)).action is action
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
