@@ -197,6 +197,9 @@ class _Lifecycle:
         if self._source is not None:
             files.end_recovery()
         if decision.action is Action.OPEN:
+            if decision.reason is Reason.OUTGROWN:
+                advice = self._advise(files.found, decision, heard)
+                log.warning(f"this member cannot lead until it has caught up. {advice.text}")
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
             loaded = await files.open(force=True)

@@ -142,7 +142,7 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     peers = (report.state for report in heard.reports if files.is_same_cluster(report.state))
     if voters.origin not in (origin, *(state.origin for state in peers)):
         return decision  # The entry is in the log of another cluster.
-    return decision._replace(floor=floor)
+    return Decision(Action.OPEN, Reason.OUTGROWN, floor=floor)
 
 
 def is_outgrown(directory: Directory, voters: Voters) -> bool:

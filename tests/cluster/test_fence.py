@@ -35,6 +35,7 @@ pytestmark = pytest.mark.timeout(240)
 
 FENCED = "configmap esker-fence"
 OUTGROWN = "waiting for the larger cluster"
+BELOW_FLOOR = "does not campaign: its log is below the floor"
 MOVE_ACCOUNT = """
 from esker.node.net import kubernetes
 kubernetes.ACCOUNT = kubernetes.Path(__file__).parent
@@ -484,7 +485,7 @@ def test_old_volumes_elect_nobody_if_the_leader_that_they_heard_of_is_gone(
         put_back(member, volume)
         member.start()
     for member in copied:
-        says(member, "does not campaign: its log is below the floor")
+        says(member, BELOW_FLOOR)
         assert "has grown without this member" not in member.log()
     leader.resume()
     follower.resume()
@@ -501,6 +502,32 @@ def test_a_volume_from_before_a_scale_up_can_be_the_survivor(
     managed.specify(survivor=outgrown.name)
     outgrown.wait_healthy()
     managed.specify(managed.machines, survivor=outgrown.name)
+    wait_whole(managed.cluster.start())
+    assert [value_of(member, b"history") for member in managed.cluster] == [b"copied"] * 3
+
+
+def test_volumes_that_lack_one_promotion_need_a_survivor(api: Api, managed: Managed) -> None:
+    managed.scale(2)
+    first, _ = copied = list(managed.cluster)
+    first.client.put(b"history", b"copied")
+    managed.cluster.wait_same_history()
+    kill_together(*copied)
+    volumes = [shutil.copytree(each.data_dir, each.directory / "volume") for each in copied]
+    managed.cluster.start()
+    api.wait_voters(2)
+    managed.scale(3)
+    first.client.put(b"history", b"real")
+    api.wait_voters(3)
+    kill_together(*managed.cluster)
+    for member, volume in zip(copied, volumes, strict=True):
+        put_back(member, volume)
+        member.flags["log-level"] = "debug"
+        member.start()
+    for member in copied:
+        says(member, BELOW_FLOOR)
+    assert "survivor=" in says(first, "cannot lead until it has caught up")
+    managed.specify(survivor=first.name)
+    says(first, "forced a new one-member cluster")
     wait_whole(managed.cluster.start())
     assert [value_of(member, b"history") for member in managed.cluster] == [b"copied"] * 3
 

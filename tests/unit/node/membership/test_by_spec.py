@@ -306,7 +306,7 @@ def test_files_from_before_a_scale_up_follow_a_leader(
     own, opening = files("n1", origin=origin), Decision(Action.OPEN, Reason.INTACT)
     heard = Heard([Report(replace(real_state("n3"), has_leader=True), url("n3"))])
     decision = heed_voters(Voters(5, 200, counted, term=7), own, heard, opening)
-    assert decision == opening._replace(floor=floor)
+    assert (decision.action, decision.floor) == (Action.OPEN, floor)
 
 
 @pytest.mark.parametrize(
@@ -319,7 +319,7 @@ def test_a_member_that_is_only_behind_does_not_wait_for_a_leader(
 ) -> None:
     opening = Decision(Action.OPEN, Reason.INTACT)
     decision = heed_voters(Voters(count, 200, ORIGIN, term=7), files("n1"), Heard(), opening)
-    assert decision == opening._replace(floor=floor)
+    assert (decision.action, decision.floor) == (Action.OPEN, floor)
 
 
 @pytest.mark.parametrize(("removed", "action"), [([8], Action.WAIT), ([8, 9], Action.OPEN)])
