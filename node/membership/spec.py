@@ -226,14 +226,13 @@ class SpecSource:
         known = self.voters
         if msgspec.structs.replace(voters, index=known.index, term=known.term) == known:
             voters = known
-        self.keys["voters"] = msgspec.json.encode(voters).decode()
-        await self._update("voters", self.keys["voters"])
+        await self._update("voters", msgspec.json.encode(voters).decode())
 
     async def _update(self, key: str, value: str) -> None:
         fence = fence_name(self._place)
         if not fence or value == self._latest_keys[key]:
             return
-        self._latest_keys[key] = value  # After a failure, the next poll resets it.
+        self.keys[key] = self._latest_keys[key] = value  # After a failure, a poll resets them.
         try:
             await asyncio.to_thread(self._write, key, value)
         except (OSError, ValueError) as error:

@@ -469,3 +469,12 @@ async def test_a_member_that_stops_reads_a_changed_spec_twice(
     await source.refresh()
     await source.catch_up()
     assert source.spec is not None and list(source.spec.members) == listed
+
+
+async def test_a_file_has_no_fence_that_a_restart_could_remember() -> None:
+    config = load(["--cluster-spec=spec.yaml"], {})
+    source = SpecSource(config)
+    await source.update_roster({"a", "b", "c"})
+    await source.update_voters(Voters(3, 200, ORIGIN))
+    restarted = SpecSource(config, source.keys)
+    assert (restarted.roster, restarted.voters) == (set(), Voters())
