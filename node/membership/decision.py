@@ -122,8 +122,9 @@ class Reason(Enum):
 class Decision(NamedTuple):
     """What to do and why, with the cluster, the seat and the peers (by name) that it is about.
 
-    `floor` bounds what an earlier process may have promised with the seat's ID. `recovery` is a
-    request of the cluster spec that has yet to be carried out.
+    `floor` bounds what an earlier process may have promised with the seat's ID, or names the entry
+    that files from before a scale-up lack. `recovery` is a request of the cluster spec that has yet
+    to be carried out.
     """
 
     action: Action
