@@ -45,6 +45,7 @@ class Node:
         self._server = f"127.0.0.1:{free_port()}"
         self._api = Client(f"http://127.0.0.1:{free_port()}")
         self._log = root / f"{name}.log"
+        self._log.touch()
         self._settings = root / f"{name}.yml"
         self._settings.write_text(yaml.safe_dump(self._configuration(stores)))
         self._process: subprocess.Popen[bytes] | None = None
@@ -100,7 +101,8 @@ class Node:
         self._process.wait()
         running = self._root / self.name / "postmaster.pid"
         if running.exists():
-            os.kill(int(running.read_text().split()[0]), signal.SIGQUIT)
+            # The single-user server that initdb runs writes its PID as a negative number.
+            os.kill(abs(int(running.read_text().split()[0])), signal.SIGQUIT)
             wait_until("PostgreSQL has ended", lambda: not running.exists())
 
     def wait(self, role: str) -> None:
@@ -143,8 +145,8 @@ def nodes(cluster: Cluster) -> Iterator[list[Node]]:
             shutil.chown(directory, USER, USER)
         yield nodes
         for node in nodes:
-            node.crash()
             print(node.log())
+            node.crash()
 
 
 def leadership(cluster: Cluster) -> tuple[bytes, int]:
