@@ -116,6 +116,6 @@ def test_a_sample_of_the_cases() -> None:
 
 @pytest.mark.system
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("part", range(8))
+@pytest.mark.parametrize("part", range(24))
 def test_every_case(part: int) -> None:
-    assert 8 * check(islice(cases(), part, None, 8)) == 165_888
+    assert 24 * check(islice(cases(), part, None, 24)) == 165_888
