@@ -227,7 +227,8 @@ class _Lifecycle:
             decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
             decision = heed_fence(self._source.fence, found, heard, decision)
             decision = heed_roster(self._source.roster, self._survey.flags, decision)
-            decision = heed_voters(self._source.voters, found, heard, decision)
+            for voters in self._source.known_voters():
+                decision = heed_voters(voters, found, heard, decision)
         self._survey.announce(found, decision)
         return decision
 

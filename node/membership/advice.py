@@ -174,8 +174,9 @@ _ADVICE = {
         "the dropped members",
     ),
     Reason.OUTGROWN: Advice(
-        "{data_dir} has fewer voters than the cluster had last, so it may be an old copy. Start all"
-        " the members that `kubectl describe configmap {fence}` lists (with Helm: raise replicas)."
+        "{data_dir} has fewer voters than the cluster had last, so it may be an old copy. Check"
+        " that this member reaches the Kubernetes API, and start all the members that"
+        " `kubectl describe configmap {fence}` lists (with Helm: raise replicas)."
         " If they serve the right data and this member still waits, give it an empty volume. Only"
         " if they are gone for good, or have no quorum, {force}",
         "the larger cluster",

@@ -74,6 +74,8 @@ class Scaling(Feature):
         """Follow the spec until canceled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._learn_withdrawals())
+            if self._source.voters_file.path:
+                tasks.create_task(self._note_voters())
             await self._follow_spec()
 
     async def _learn_withdrawals(self) -> None:
@@ -110,7 +112,7 @@ class Scaling(Feature):
                     )
             if (fence := self._source.fence) and fence != self._directory().state.fence:
                 self._restart(f"the cluster was recovered without this member ({fence})")
-            elif self._consensus.is_leader and self._is_outgrown():
+            elif self._consensus.is_leader and self._is_outgrown(self._source.voters):
                 self._restart("the cluster has grown without this member")
             elif (spec := self._source.current) and self._consensus.is_leader:
                 await self._update_fence(spec)
@@ -121,26 +123,38 @@ class Scaling(Feature):
                     self._warnings.warn(f"cannot change the members yet: {status_of(error).text}")
             await asyncio.sleep(STEP_SECONDS)
 
-    def _is_outgrown(self) -> bool:
+    def _is_outgrown(self, voters: Voters) -> bool:
         """A cluster that has just been founded replaces the voters of another origin instead."""
-        directory, voters = self._directory(), self._source.voters
+        directory = self._directory()
         return directory.state.origin == voters.origin and is_outgrown(directory, voters)
 
     async def _update_fence(self, spec: Spec) -> None:
         # The spec's names count too: after a recovery, some have data but no seat yet.
         names = {member.name for member in self._members.list() if member.name}
         await self._source.update_roster(names.union(spec.members))
-        own = self._directory().state
-        if own.origin:
-            voters = Voters(
-                count=len(own.voters),
-                index=own.index,
-                term=own.lineage.term,
-                origin=own.origin,
-                fence=own.fence,
-                removed=len(self._members.removed()),
-            )
+        if (voters := self._own_voters()).origin:
             await self._source.update_voters(voters)
+
+    async def _note_voters(self) -> None:
+        """Keep the pod's file up to date. Without the API, a poll of the spec can take seconds."""
+        while True:
+            voters = self._own_voters()
+            # An old copy that is still catching up must not erase what gives it away.
+            is_old = any(map(self._is_outgrown, self._source.known_voters()))
+            if voters.origin and not is_old:
+                await self._source.voters_file.update(voters)
+            await asyncio.sleep(STEP_SECONDS)
+
+    def _own_voters(self) -> Voters:
+        own = self._directory().state
+        return Voters(
+            count=len(own.voters),
+            index=own.index,
+            term=own.lineage.term,
+            origin=own.origin,
+            fence=own.fence,
+            removed=len(self._members.removed()),
+        )
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""

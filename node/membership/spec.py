@@ -21,6 +21,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -126,6 +127,48 @@ class Voters(msgspec.Struct, frozen=True):
     term: int = 0
     removed: int = 0
 
+    def differs_from(self, other: Voters) -> bool:
+        """Whether anything but the log entry differs."""
+        return msgspec.structs.replace(self, index=other.index, term=other.term) != other
+
+
+class VotersFile:
+    """The voters as this pod last saw them, in the file `ESKER_VOTERS_FILE`, if that is set.
+
+    A node that is cut off from the API has an old fence. But it gets no new pods either, so a file
+    in an emptyDir outlives whatever is done to the volume meanwhile. Failures are only logged.
+    """
+
+    def __init__(self, warnings: ThrottledWarnings) -> None:
+        self.voters = Voters()
+        self.path = os.environ.get("ESKER_VOTERS_FILE", "")
+        self._warnings = warnings
+        if os.path.exists(self.path):
+            try:
+                self.voters = msgspec.json.decode(Path(self.path).read_bytes(), type=Voters)
+            except (OSError, ValueError) as error:
+                warnings.warn(f"ignoring {self.path} until this member has replaced it: {error}")
+
+    async def update(self, voters: Voters) -> None:
+        """If only the entry has changed, the earlier one stays."""
+        if not voters.differs_from(self.voters):
+            return
+        try:
+            await asyncio.to_thread(self._write, voters)
+        except OSError as error:
+            self._warnings.warn(
+                "cannot note the voters, so an old volume could serve while this node is cut off"
+                f" from the API. Check that ESKER_VOTERS_FILE is in a writable directory: {error}"
+            )
+        else:
+            self.voters = voters
+
+    def _write(self, voters: Voters) -> None:
+        """It needs no fsync: after a reboot, the kubelet starts no such pod without the API."""
+        temporary = Path(f"{self.path}.new")
+        temporary.write_bytes(msgspec.json.encode(voters))
+        temporary.replace(self.path)
+
 
 class SpecSource:
     """Reads the spec that `--cluster-spec` names.
@@ -153,6 +196,7 @@ class SpecSource:
         self._now: Callable[[], float] = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
         self._due_at = 0.0
+        self.voters_file = VotersFile(self._warnings)
 
     @property
     def current(self) -> Spec | None:
@@ -161,8 +205,8 @@ class SpecSource:
 
     @property
     def fence(self) -> str:
-        """The name of the last recovery, or ""."""
-        return self.keys["recovery"]
+        """The name of the last recovery, or "". Without the API, only the pod may know of it."""
+        return self.keys["recovery"] or ("" if self.spec else self.voters_file.voters.fence)
 
     @property
     def roster(self) -> set[str]:
@@ -180,6 +224,13 @@ class SpecSource:
                 f" leader has replaced it: {error}"
             )
             return Voters()
+
+    def known_voters(self) -> list[Voters]:
+        """Return the fence's, and the pod's own if the fence may have missed them, oldest first."""
+        shared, own = self.voters, self.voters_file.voters
+        if self.spec and (own.origin != shared.origin or own.index <= shared.index):
+            return [shared]
+        return sorted([shared, own], key=lambda voters: voters.index)
 
     async def poll(self) -> None:
         """Call `refresh` if that is due."""
@@ -224,7 +275,7 @@ class SpecSource:
     async def update_voters(self, voters: Voters) -> None:
         """Like `update_roster`. If only the entry has changed, the earlier one stays."""
         known = self.voters
-        if msgspec.structs.replace(voters, index=known.index, term=known.term) == known:
+        if not voters.differs_from(known):
             voters = known
         await self._update("voters", msgspec.json.encode(voters).decode())
 

@@ -93,11 +93,13 @@ class Member(testing.Member):
     """A member with API clients. `token` authenticates the clients that are created afterwards.
 
     It may exit with one of `allowed_exits` at any time. Any other exit needs `wait_exit`.
+    `environment` has variables for every start.
     """
 
     def __init__(self, name: str, directory: Path) -> None:
         super().__init__(name, directory)
         self.token = ""
+        self.environment: dict[str, str] = {}
         self.allowed_exits = {0, EXIT_CODE}
         self._is_awaited = True
         self._unnoticed_exits: list[int] = []
@@ -131,7 +133,7 @@ class Member(testing.Member):
         `failpoints` has the format of ESKER_FAILPOINTS.
         """
         self._record_exit()
-        self.launch({"ESKER_FAILPOINTS": failpoints, **(environment or {})})
+        self.launch({"ESKER_FAILPOINTS": failpoints, **self.environment, **(environment or {})})
         self._is_awaited = False
 
     def kill(self) -> None:

@@ -26,7 +26,7 @@ from esker.node.net import kubernetes
 from esker.node.runtime.failpoint import EXIT_CODE
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.operating import restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
 from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
@@ -120,9 +120,7 @@ def api(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatc
 
 @pytest.fixture
 def managed(api: Api, new_cluster: NewCluster) -> Managed:
-    cluster = new_cluster(3, cluster_spec="configmap:esker")
-    api.spec = cluster[0].directory.parent / "spec.yaml"
-    return Managed(cluster, 3)
+    return Managed(as_pods(api, new_cluster(3)), 3)
 
 
 @pytest.fixture
@@ -152,7 +150,28 @@ def outgrown(api: Api, managed: Managed) -> Member:
     api.wait_voters(3)
     kill_together(*managed.cluster)
     put_back(first, volume)
+    voters_file(first).unlink()  # It is a new pod.
     return first
+
+
+def as_pods(api: Api, cluster: Cluster) -> Cluster:
+    """Configure the members as the chart does."""
+    api.spec = cluster[0].directory.parent / "spec.yaml"
+    for member in cluster:
+        member.flags["cluster-spec"] = "configmap:esker"
+        member.environment["ESKER_VOTERS_FILE"] = str(voters_file(member))
+    return cluster
+
+
+def voters_file(member: Member) -> Path:
+    return member.directory / "voters.json"
+
+
+def wait_noted(member: Member, count: int) -> None:
+    wait_until(
+        f"{member.name} has noted {count} voters",
+        lambda: json.loads(voters_file(member).read_text())["count"] == count,
+    )
 
 
 def put_back(member: Member, volume: Path) -> None:
@@ -465,12 +484,9 @@ def test_a_volume_from_before_a_scale_up_stops_once_it_has_seen_the_fence(
 def test_old_volumes_elect_nobody_if_the_leader_that_they_heard_of_is_gone(
     api: Api, new_cluster: NewCluster
 ) -> None:
-    cluster = new_cluster(
-        5, cluster_spec="configmap:esker", log_level="debug", election_timeout=3000
-    )
+    cluster = as_pods(api, new_cluster(5, log_level="debug", election_timeout=3000))
     *copied, leader, follower, slow = cluster
     slow.flags["election-timeout"] = "50000"  # It goes on reporting a leader that has frozen.
-    api.spec = leader.directory.parent / "spec.yaml"
     managed = Managed(cluster, 3)
     kill_together(*copied)
     volumes = [shutil.copytree(each.data_dir, each.directory / "volume") for each in copied]
@@ -491,6 +507,61 @@ def test_old_volumes_elect_nobody_if_the_leader_that_they_heard_of_is_gone(
     follower.resume()
     wait_whole(cluster)
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 5
+
+
+@pytest.mark.parametrize("is_recovered", [False, True], ids=["scale-up", "recovery too"])
+def test_old_volumes_wait_on_nodes_that_are_cut_off_from_the_api(
+    api: Api, new_cluster: NewCluster, is_recovered: bool
+) -> None:
+    """Those nodes reach only the other members, so their kubelets still have the first fence."""
+    *copied, leader, _, _ = cluster = as_pods(api, new_cluster(5))
+    managed = Managed(cluster, 3)
+    api.wait_voters(3)
+    kill_together(*copied)
+    volumes = [shutil.copytree(each.data_dir, each.directory / "volume") for each in copied]
+    for member in copied:
+        member.environment["KUBERNETES_SERVICE_PORT"] = "1"
+        member.environment["ESKER_VOTERS"] = api.fence_data()["voters"]
+        member.flags["election-timeout"] = "50000"  # It takes the API to lead a scale-up.
+    if is_recovered:
+        managed.recover_alone(leader)
+        managed.lose(*copied)
+    wait_whole(cluster.start())
+    cluster.wait_leader().client.move_leader(leader.id)
+    managed.scale(5)
+    leader.client.put(b"history", b"real")
+    for member in copied:
+        wait_noted(member, 5)
+    kill_together(*cluster)
+    for member, volume in zip(copied, volumes, strict=True):
+        put_back(member, volume)
+        member.start()
+    for member in copied:
+        says(member, "waiting for the recovered members" if is_recovered else OUTGROWN)
+    if is_recovered:
+        managed.lose(*copied)
+    wait_whole(cluster.start())
+    assert [value_of(member, b"history") for member in cluster] == [b"real"] * 5
+
+
+def test_an_old_volume_waits_if_the_fence_has_missed_the_scale_up(
+    api: Api, new_cluster: NewCluster
+) -> None:
+    managed = Managed(as_pods(api, new_cluster(3)), 1)
+    first = managed.cluster[0]
+    api.wait_voters(1)
+    first.stop()
+    volume = shutil.copytree(first.data_dir, first.directory / "volume")
+    api.denied = {"PATCH"}
+    managed.scale(3)
+    first.client.put(b"history", b"real")
+    wait_noted(first, 3)
+    kill_together(*managed.cluster)
+    put_back(first, volume)
+    first.start()
+    says(first, OUTGROWN)
+    managed.scale(3)
+    assert value_of(first, b"history") == b"real"
 
 
 def test_a_volume_from_before_a_scale_up_can_be_the_survivor(

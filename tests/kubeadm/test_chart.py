@@ -238,6 +238,8 @@ def test_scaling(release: Release) -> None:
         with release.load(f"scaling from {count} to {wanted}") as load:
             release.follow("replicas=5", f"replicas={wanted}")
             load.time(lambda wanted=wanted: release.wait_members(wanted))
+        noted = f"kubectl exec esker-{wanted - 1} -- cat /tmp/voters.json"
+        release.kubeadm.wait_output(noted, f'"count":{wanted},')
         count = wanted
     assert release.pods()["esker-0"] == first
 

@@ -66,7 +66,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # These four are for a start while the Kubernetes API is down.
+            # These five are for a start while the Kubernetes API is down.
             - name: ETCD_INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}, key: members }
@@ -79,6 +79,7 @@ spec:
             - name: ESKER_VOTERS
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}-fence, key: voters, optional: true }
+            - { name: ESKER_VOTERS_FILE, value: /tmp/voters.json }
             {{- $own := printf "%s://$(ETCD_NAME).%s" $scheme $domain }}
             {{- $settings := dict
               "data-dir" "/var/lib/esker/data"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -469,6 +470,34 @@ async def test_a_member_that_stops_reads_a_changed_spec_twice(
     await source.refresh()
     await source.catch_up()
     assert source.spec is not None and list(source.spec.members) == listed
+
+
+@pytest.mark.parametrize("damage", [b"", b'{"fence":"\xff"}'])
+async def test_the_pod_s_own_voters_count_if_the_fence_may_have_missed_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, damage: bytes
+) -> None:
+    config, path = load(["--cluster-spec=configmap:esker"], {}), tmp_path / "late/voters.json"
+    monkeypatch.setenv("ESKER_VOTERS_FILE", str(path))
+    file = SpecSource(config).voters_file
+    await file.update(Voters(5, 100, ORIGIN))
+    path.parent.mkdir()
+    noted = Voters(5, 200, ORIGIN, "recovered")
+    await file.update(noted)
+    await file.update(Voters(5, 300, ORIGIN, "recovered"))
+
+    source = SpecSource(config)
+    assert (source.fence, source.known_voters()) == ("recovered", [Voters(), noted])
+    monkeypatch.setattr(source, "_read", lambda: ({"members": f"n1={url('n1')}"}, {}))
+    await source.refresh()
+    assert (source.fence, source.known_voters()) == ("", [Voters()])
+    monkeypatch.setattr(source, "_write", lambda key, value: None)
+    await source.update_voters(Voters(4, 199, ORIGIN))
+    assert source.known_voters() == [source.voters, noted]
+    await source.update_voters(Voters(3, 201, ORIGIN))
+    assert source.known_voters() == [source.voters]
+
+    path.write_bytes(damage)
+    assert SpecSource(config).voters_file.voters == Voters()
 
 
 async def test_a_file_has_no_fence_that_a_restart_could_remember() -> None:
