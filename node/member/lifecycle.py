@@ -33,6 +33,7 @@ from esker.node.membership.advice import Advice, advise, finding_of
 from esker.node.membership.by_spec import (
     decide_by_spec,
     heed_fence,
+    heed_pod,
     heed_roster,
     heed_voters,
     recovery_name,
@@ -227,6 +228,8 @@ class _Lifecycle:
             decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
             decision = heed_fence(self._source.fence, found, heard, decision)
             decision = heed_roster(self._source.roster, self._survey.flags, decision)
+            if self._source.spec is None:
+                decision = heed_pod(self._source.voters_file.voters, found, heard, decision)
             for voters in self._source.known_voters():
                 decision = heed_voters(voters, found, heard, decision)
         self._survey.announce(found, decision)

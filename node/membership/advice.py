@@ -173,8 +173,14 @@ _ADVICE = {
         " unless the spec has a restore",
         "the dropped members",
     ),
+    Reason.CUT_OFF: Advice(
+        "This pod has been in a cluster, but {data_dir} is empty, and it cannot check whether"
+        " others have the data. Let it reach the Kubernetes API. Only if you want a new, EMPTY"
+        " cluster without that, delete the pod",
+        "the Kubernetes API",
+    ),
     Reason.OUTGROWN: Advice(
-        "{data_dir} has fewer voters than the cluster had last, so it may be an old copy. Check"
+        "{data_dir} is from before the cluster last grew, so it may be an old copy. Check"
         " that this member reaches the Kubernetes API, and start all the members that"
         " `kubectl describe configmap {fence}` lists (with Helm: raise replicas)."
         " If they serve the right data and this member still waits, give it an empty volume. Only"
@@ -193,10 +199,10 @@ _ADVICE = {
     ),
     Reason.FENCED: Advice(
         "This member would serve data from before the last recovery, which `kubectl describe"
-        " configmap {fence}` shows. Start the recovered members, and remove any other request from"
-        " the cluster spec. If they serve the right data and this member still waits, give it an"
-        " empty volume. Only if their data is gone for good, or that recovery never finished,"
-        " {force}, and follow its log",
+        " configmap {fence}` shows. Check that this member reaches the Kubernetes API. Start the"
+        " recovered members, and remove any other request from the cluster spec. If they serve the"
+        " right data and this member still waits, give it an empty volume. Only if their data is"
+        " gone for good, or that recovery never finished, {force}, and follow its log",
         "the recovered members",
     ),
     Reason.SUPERSEDED: Advice(

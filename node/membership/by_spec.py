@@ -109,6 +109,19 @@ def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decisio
     return Decision(Action.WAIT, Reason.FENCED, recovery=decision.recovery)
 
 
+def heed_pod(noted: Voters, directory: Directory, heard: Heard, decision: Decision) -> Decision:
+    """Wait, if `decision` would start over, or open files that lack the `noted` recovery.
+
+    This is for a pod without the API, whose fence may be older than its own note. It may still join
+    a running cluster, which may be more recent than both.
+    """
+    if decision.action is Action.FOUND and noted.count:
+        return Decision(Action.WAIT, Reason.CUT_OFF)
+    if decision.action is Action.OPEN:
+        return heed_fence(noted.fence, directory, heard, decision)
+    return decision
+
+
 def heed_roster(roster: set[str], flags: Flags, decision: Decision) -> Decision:
     """Wait, if `decision` would start over without asking a member in `roster`.
 
@@ -136,7 +149,7 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     origin = files.origin or directory.logged_origin
     is_behind = origin == voters.origin and files.position.last < floor.last
     # Any member may miss one promotion, and the cluster may need its vote.
-    is_needed = is_behind and len(files.voters) == voters.count - 1
+    is_needed = is_behind and len(files.voters) >= voters.count - 1
     if len(files.voters) == 1 or not (is_needed or heard.has_leader(files)):
         return Decision(Action.WAIT, Reason.OUTGROWN)
     peers = (report.state for report in heard.reports if files.is_same_cluster(report.state))
@@ -152,8 +165,8 @@ def is_outgrown(directory: Directory, voters: Voters) -> bool:
     or after a recovery are up to `heed_fence`.
     """
     files = directory.state
-    has_fewer = files.member in files.voters and len(files.voters) < voters.count
-    if not has_fewer or files.fence != voters.fence:
+    has_fewer = len(files.voters) < voters.count or len(files.members) < voters.members
+    if not has_fewer or files.member not in files.voters or files.fence != voters.fence:
         return False
     if (files.origin or directory.logged_origin) != voters.origin:
         return True

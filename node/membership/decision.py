@@ -61,6 +61,7 @@ class Reason(Enum):
     """The rows of the table in docs/self-repair.md. `advice.py` has their messages."""
 
     CLAIMED = "claimed"
+    CUT_OFF = "cut-off"
     DIVERGED = "diverged"
     DROPPED = "dropped"
     DUPLICATE = "duplicate"

@@ -117,7 +117,9 @@ class Scaling(Feature):
             elif (spec := self._source.current) and self._consensus.is_leader:
                 await self._update_fence(spec)
                 try:
-                    await self._add_next(spec)
+                    # The fence must count a learner before it votes.
+                    if not self._source.is_fence_behind:
+                        await self._add_next(spec)
                     await self._remove_next(spec)
                 except errors.ApplyError as error:
                     self._warnings.warn(f"cannot change the members yet: {status_of(error).text}")
@@ -154,6 +156,7 @@ class Scaling(Feature):
             origin=own.origin,
             fence=own.fence,
             removed=len(self._members.removed()),
+            members=len(own.members),
         )
 
     async def prepare_stop(self) -> None:

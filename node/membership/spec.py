@@ -117,7 +117,7 @@ class Voters(msgspec.Struct, frozen=True):
     """A cluster has had `count` voters since the log entry at `index` and `term`, at the latest.
 
     `origin` and `fence` say which cluster, as in a `Description`. `removed` counts its former
-    members.
+    members. `members` includes the learners, and so gives away older files before a promotion.
     """
 
     count: int = 0
@@ -126,6 +126,7 @@ class Voters(msgspec.Struct, frozen=True):
     fence: str = ""
     term: int = 0
     removed: int = 0
+    members: int = 0
 
     def differs_from(self, other: Voters) -> bool:
         """Whether anything but the log entry differs."""
@@ -180,6 +181,7 @@ class SpecSource:
     - `keys`: the fence's keys in force. A new value counts at once. A deletion counts only once a
       request that came before it is in force, or old members would serve in between.
     - `_latest_keys`: those that were read or written last.
+    - `is_fence_behind`: whether an update has failed since the fence was last read.
 
     The argument `keys` has those from before a restart.
     """
@@ -188,6 +190,7 @@ class SpecSource:
         self.keys = {key: os.environ.get(name, "") for key, name in FENCE_VARIABLES.items()}
         self.keys.update(keys or {})
         self._latest_keys = dict(self.keys)
+        self.is_fence_behind = False
         self.spec: Spec | None = None
         self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
@@ -205,8 +208,8 @@ class SpecSource:
 
     @property
     def fence(self) -> str:
-        """The name of the last recovery, or "". Without the API, only the pod may know of it."""
-        return self.keys["recovery"] or ("" if self.spec else self.voters_file.voters.fence)
+        """The name of the last recovery, or ""."""
+        return self.keys["recovery"]
 
     @property
     def roster(self) -> set[str]:
@@ -250,6 +253,7 @@ class SpecSource:
         try:
             document, self.addresses = await asyncio.to_thread(self._read)
             self._latest = parse_spec(document)
+            self.is_fence_behind = False
         except (OSError, ValueError) as error:
             self._latest, self.addresses = None, {}
             self._warnings.warn(
@@ -287,10 +291,11 @@ class SpecSource:
         try:
             await asyncio.to_thread(self._write, key, value)
         except (OSError, ValueError) as error:
+            self.is_fence_behind = True
             self._warnings.warn(
-                f"cannot write the {key} to the ConfigMap {fence}, so a member with an empty or old"
-                " volume could serve without the others. Check that the pods' role and the"
-                f" namespace let them create and patch it: {error}"
+                f"cannot write the {key} to the ConfigMap {fence}, so the cluster does not grow,"
+                " and a member with an empty or old volume could serve without the others. Check"
+                f" that the pods' role and the namespace let them create and patch it: {error}"
             )
 
     def _write(self, key: str, value: str) -> None:

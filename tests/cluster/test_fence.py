@@ -53,6 +53,7 @@ class Api(ThreadingHTTPServer):
         self.spec = Path()
         self.fence: Any = None
         self.denied: set[str] = set()
+        self.refused_writes = 0
 
     def fence_data(self) -> dict[str, str]:
         return (self.fence or {}).get("data", {})
@@ -92,7 +93,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_PATCH(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        if self.command not in self.server.denied:
+        if self.command in self.server.denied:
+            self.server.refused_writes += 1
+        else:
             self.server.fence = {"data": self.server.fence_data() | json.loads(body)["data"]}
         self.do_GET()
 
@@ -544,19 +547,83 @@ def test_old_volumes_wait_on_nodes_that_are_cut_off_from_the_api(
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 5
 
 
-def test_an_old_volume_waits_if_the_fence_has_missed_the_scale_up(
-    api: Api, new_cluster: NewCluster
+@pytest.mark.parametrize("key", ["roster", "voters"])
+def test_a_cluster_stops_growing_while_the_fence_cannot_be_written(
+    api: Api, new_cluster: NewCluster, key: str
 ) -> None:
+    """Otherwise n2 and n3 would be a quorum, and so would n1's old volume in a new pod."""
+    managed = Managed(as_pods(api, new_cluster(3)), 1)
+    first, *others = managed.machines
+    api.wait_voters(1)
+    if key == "voters":
+        managed.specify(managed.machines)
+        api.wait_roster("n1,n2,n3")
+    api.denied = {"PATCH"}
+    managed.specify(managed.machines)
+    for member in others:
+        member.start()
+    says(first, f"cannot write the {key}")
+    wait_until("the leader has tried several times", lambda: api.refused_writes >= 6, 60)
+    members = first.client.call("cluster/member/list", {})["members"]
+    assert [member["name"] for member in members if not member.get("isLearner")] == ["n1"]
+    api.denied = set()
+    wait_whole(managed.cluster)
+    api.wait_voters(3)
+
+
+@pytest.mark.parametrize("is_empty", [True, False], ids=["empty", "old"])
+def test_a_pod_s_own_note_counts_even_if_its_kubelet_has_a_fence(
+    api: Api, new_cluster: NewCluster, is_empty: bool
+) -> None:
+    """The kubelet has missed a second recovery and a scale-up."""
+    managed = Managed(as_pods(api, new_cluster(3)), 1)
+    first = managed.cluster[0]
+    managed.recover_alone(first)
+    first.stop()
+    volume = shutil.copytree(first.data_dir, first.directory / "volume")
+    cut_off = {"KUBERNETES_SERVICE_PORT": "1", "ESKER_FENCE": api.fence_data()["recovery"]}
+    managed.specify(survivor="n1#2")
+    wait_recovered(managed.cluster.start(), "survivor: n1#2")
+    managed.scale(3)
+    first.client.put(b"history", b"real")
+    wait_noted(first, 3)
+    kill_together(*managed.cluster)
+    first.wipe()
+    if not is_empty:
+        volume.rename(first.data_dir)
+    first.start(environment=cut_off)
+    says(first, "This pod has been in a cluster" if is_empty else "from before the last recovery")
+    managed.lose(first)
+    managed.scale(3)
+    assert value_of(first, b"history") == b"real"
+
+
+def test_a_pod_without_the_api_rejoins_after_each_recovery(managed: Managed) -> None:
+    survivor, other, cut_off = managed.cluster
+    cut_off.environment["KUBERNETES_SERVICE_PORT"] = "1"
+    for request in ("n1#1", "n1#2"):
+        kill_together(*managed.cluster)
+        managed.specify(survivor=request)
+        survivor.start()
+        survivor.wait_healthy()
+        managed.lose(other, cut_off)
+        wait_whole(managed.cluster)
+        wait_until("it has noted that", lambda r=request: r in voters_file(cut_off).read_text())
+
+
+def test_an_old_volume_waits_if_the_fence_is_as_old(api: Api, new_cluster: NewCluster) -> None:
     managed = Managed(as_pods(api, new_cluster(3)), 1)
     first = managed.cluster[0]
     api.wait_voters(1)
     first.stop()
     volume = shutil.copytree(first.data_dir, first.directory / "volume")
-    api.denied = {"PATCH"}
+    old_fence = api.fence
     managed.scale(3)
     first.client.put(b"history", b"real")
     wait_noted(first, 3)
+    api.wait_voters(3)
     kill_together(*managed.cluster)
+    api.fence = old_fence
     put_back(first, volume)
     first.start()
     says(first, OUTGROWN)

@@ -323,6 +323,17 @@ def test_a_member_that_is_only_behind_does_not_wait_for_a_leader(
     assert (decision.action, decision.floor) == (Action.OPEN, floor)
 
 
+def test_files_from_before_a_learner_was_added_cannot_lead() -> None:
+    """The fence may have missed its promotion."""
+    opening, voters = Decision(Action.OPEN, Reason.INTACT), Voters(1, 200, ORIGIN, members=2)
+    assert heed_voters(voters, files("n1", members=[N1]), Heard(), opening).action is Action.WAIT
+    growing = files("n1", members=[N1, replace(N2, isLearner=True)])
+    assert heed_voters(voters, growing, Heard(), opening) == opening
+    two_repairs = Voters(3, 200, ORIGIN, term=7, members=5)
+    decision = heed_voters(two_repairs, files("n1"), Heard(), opening)
+    assert (decision.action, decision.floor) == (Action.OPEN, Position(0, 7, 200))
+
+
 @pytest.mark.parametrize(("removed", "action"), [([8], Action.WAIT), ([8, 9], Action.OPEN)])
 def test_only_a_removal_explains_fewer_voters_in_a_longer_log(
     removed: list[int], action: Action
@@ -486,10 +497,10 @@ async def test_the_pod_s_own_voters_count_if_the_fence_may_have_missed_them(
     await file.update(Voters(5, 300, ORIGIN, "recovered"))
 
     source = SpecSource(config)
-    assert (source.fence, source.known_voters()) == ("recovered", [Voters(), noted])
+    assert source.known_voters() == [Voters(), noted]
     monkeypatch.setattr(source, "_read", lambda: ({"members": f"n1={url('n1')}"}, {}))
     await source.refresh()
-    assert (source.fence, source.known_voters()) == ("", [Voters()])
+    assert source.known_voters() == [Voters()]
     monkeypatch.setattr(source, "_write", lambda key, value: None)
     await source.update_voters(Voters(4, 199, ORIGIN))
     assert source.known_voters() == [source.voters, noted]
