@@ -228,8 +228,10 @@ class _Lifecycle:
             decision = decide_by_spec(self._survey.flags, self._spec, found, heard)
             decision = heed_fence(self._source.fence, found, heard, decision)
             decision = heed_roster(self._source.roster, self._survey.flags, decision)
+            if decision.reason is Reason.NEW and self._source.is_cut_off:
+                decision = Decision(Action.WAIT, Reason.CUT_OFF)
             if self._source.spec is None:
-                decision = heed_pod(self._source.voters_file.voters, found, heard, decision)
+                decision = heed_pod(self._source.voters_file.voters.fence, found, heard, decision)
             for voters in self._source.known_voters():
                 decision = heed_voters(voters, found, heard, decision)
         self._survey.announce(found, decision)
@@ -258,8 +260,8 @@ class _Lifecycle:
                 await self._waiting.report("its cluster spec", _UNCONFIRMED)
                 await asyncio.sleep(POLL_SECONDS)
                 continue
-            if fence := self._new_fence(decision, heard):
-                await self._write_fence(fence)
+            if keys := self._fence_updates(decision, heard):
+                await self._write_fence(keys)
                 continue
             if decision.action is Action.RESTORE:
                 await self._work_on("a restore", self._restore(decision, heard))
@@ -288,34 +290,41 @@ class _Lifecycle:
     async def _is_confirmed(self) -> bool:
         """Whether the spec and the fence are unchanged. The request may have been withdrawn."""
         assert self._source is not None
-        fence = self._source.fence
+        before = self._spec, self._source.fence, self._source.roster
         await self._source.refresh()
-        return (self._source.current, self._source.fence) == (self._spec, fence)
+        return (self._source.current, self._source.fence, self._source.roster) == before
 
     def _fence(self) -> str:
         """What a cluster that starts now must record, so that the fence lets it run."""
         return self._source.fence if self._source else ""
 
-    def _new_fence(self, decision: Decision, heard: Heard) -> str:
-        """What must be written to the fence before `decision` is carried out, or "".
+    def _starts_cluster(self, decision: Decision) -> bool:
+        """A restore is staged first, so that one which fails can simply be withdrawn."""
+        found = self._files.found
+        if decision.action is Action.RESTORE:
+            return self._files.is_staged
+        if decision.action is Action.OPEN:  # Only if it was restored by hand.
+            return found.condition is Condition.RESTORED and found.has_lost_record
+        return decision.action is Action.FORCE or decision.reason is Reason.NEW
 
-        A restore is staged first, so that one which fails can simply be withdrawn.
-        """
-        if not decision.recovery or not fence_name(self._config.cluster_spec):
-            return ""
-        is_restoring = decision.action is Action.RESTORE and self._files.is_staged
-        is_due = is_restoring or decision.action is Action.FORCE
-        name = recovery_name(decision.recovery, heard)
-        return name if is_due and name != self._fence() else ""
+    def _fence_updates(self, decision: Decision, heard: Heard) -> dict[str, str]:
+        """The keys that must be written to the fence before `decision` is carried out."""
+        if not fence_name(self._config.cluster_spec) or not self._starts_cluster(decision):
+            return {}
+        assert self._source is not None
+        keys = self._source.roster_update()
+        if decision.recovery and (name := recovery_name(decision.recovery, heard)) != self._fence():
+            keys["recovery"] = name
+        return keys
 
-    async def _write_fence(self, recovery: str) -> None:
+    async def _write_fence(self, keys: dict[str, str]) -> None:
         assert self._source is not None
         try:
-            await self._source.write_fence(recovery)
+            await self._source.write_fence(keys)
         except (OSError, ValueError) as error:
             advice = (
                 f"This member must write the ConfigMap {fence_name(self._config.cluster_spec)}"
-                " before the recovery. Check that it can reach the API, and that its role"
+                " before it starts a cluster. Check that it can reach the API, and that its role"
                 f" and the namespace's quota and policies let it create and patch that: {error}"
             )
             await self._waiting.report("the Kubernetes API", advice)

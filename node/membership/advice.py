@@ -174,9 +174,10 @@ _ADVICE = {
         "the dropped members",
     ),
     Reason.CUT_OFF: Advice(
-        "This pod has been in a cluster, but {data_dir} is empty, and it cannot check whether"
-        " others have the data. Let it reach the Kubernetes API. Only if you want a new, EMPTY"
-        " cluster without that, delete the pod",
+        "{data_dir} is empty, and this member cannot check whether others have the data. Before"
+        " it starts a cluster, it must read its cluster spec, the ConfigMap {fence} and the"
+        " EndpointSlices. Check the pod's role and any NetworkPolicy. The error is in the line"
+        " `cannot use --cluster-spec`",
         "the Kubernetes API",
     ),
     Reason.OUTGROWN: Advice(

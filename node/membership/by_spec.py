@@ -34,6 +34,7 @@ SILENCE_SECONDS = 10.0
 """How long a recovery waits for a silent member, which may be restarting with more recent data."""
 _STARTING_OVER = (Reason.NEW, Reason.MISSING_PEERS, Reason.REQUESTED, Reason.NO_SURVIVOR)
 """The decisions that found or restore a cluster, or advise how to."""
+_ATTEMPT = " (attempt "
 
 
 def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard: Heard) -> Decision:
@@ -87,7 +88,7 @@ def withdrawn_restores(directory: Directory, heard: Heard) -> set[str]:
 
 def recovery_name(recovery: Recovery, heard: Heard) -> str:
     """What this process writes to the fence. A request may be repeated once its record is lost."""
-    return f"{recovery.request} (attempt {heard.process:x})"
+    return f"{recovery.request}{_ATTEMPT}{heard.process:x})"
 
 
 def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decision) -> Decision:
@@ -109,17 +110,17 @@ def heed_fence(fence: str, directory: Directory, heard: Heard, decision: Decisio
     return Decision(Action.WAIT, Reason.FENCED, recovery=decision.recovery)
 
 
-def heed_pod(noted: Voters, directory: Directory, heard: Heard, decision: Decision) -> Decision:
-    """Wait, if `decision` would start over, or open files that lack the `noted` recovery.
+def heed_pod(noted: str, directory: Directory, heard: Heard, decision: Decision) -> Decision:
+    """Like `heed_fence`, for the recovery that a pod without the API has `noted` itself.
 
-    This is for a pod without the API, whose fence may be older than its own note. It may still join
-    a running cluster, which may be more recent than both.
+    Its kubelet's fence may be older. It may still join a cluster that was recovered again.
     """
-    if decision.action is Action.FOUND and noted.count:
-        return Decision(Action.WAIT, Reason.CUT_OFF)
-    if decision.action is Action.OPEN:
-        return heed_fence(noted.fence, directory, heard, decision)
-    return decision
+    if decision.action is not Action.OPEN and decision.cluster:
+        request = noted.rpartition(_ATTEMPT)[0]
+        state = decision.cluster.state
+        if request in state.recoveries and request != state.fence.rpartition(_ATTEMPT)[0]:
+            return decision
+    return heed_fence(noted, directory, heard, decision)
 
 
 def heed_roster(roster: set[str], flags: Flags, decision: Decision) -> Decision:
@@ -143,6 +144,9 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     voter would elect itself. That leader may fail at once, so the entry in `voters` becomes the
     member's floor. It is committed, and so holds up no rightful candidate.
     """
+    is_unaware = decision.reason is Reason.INTACT and voters.count == 1
+    if is_unaware and _has_missed_promotion(directory.state, heard):
+        return Decision(Action.WAIT, Reason.OUTGROWN)
     if decision.action is not Action.OPEN or not is_outgrown(directory, voters):
         return decision
     files, floor = directory.state, Position(last_term=voters.term, last_index=voters.index)
@@ -156,6 +160,18 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     if voters.origin not in (origin, *(state.origin for state in peers)):
         return decision  # The entry is in the log of another cluster.
     return Decision(Action.OPEN, Reason.OUTGROWN, floor=floor)
+
+
+def _has_missed_promotion(files: Description, heard: Heard) -> bool:
+    """Whether these are an only voter's files, and its learner now votes and is beyond its log."""
+    learners = {member.ID for member in files.members if member.isLearner}
+    if len(files.voters) != 1 or files.member in learners:
+        return False
+    peers = (report.state for report in heard.reports if _share_a_log(report.state, files))
+    return any(
+        peer.member in learners.intersection(peer.voters) and peer.index > files.position.last_index
+        for peer in peers
+    )
 
 
 def is_outgrown(directory: Directory, voters: Voters) -> bool:

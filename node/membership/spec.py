@@ -113,6 +113,10 @@ def fence_name(place: str) -> str:
     return f"{place.removeprefix(CONFIG_MAP)}-fence" if place.startswith(CONFIG_MAP) else ""
 
 
+def _names(roster: str) -> set[str]:
+    return set(roster.split(",")) - {""}
+
+
 class Voters(msgspec.Struct, frozen=True):
     """A cluster has had `count` voters since the log entry at `index` and `term`, at the latest.
 
@@ -207,14 +211,19 @@ class SpecSource:
         return self.spec if self.spec == self._latest else None
 
     @property
+    def is_cut_off(self) -> bool:
+        """Whether there is a fence, and what is known of it or the spec may be out of date."""
+        return bool(fence_name(self._place)) and self.current is None
+
+    @property
     def fence(self) -> str:
         """The name of the last recovery, or ""."""
         return self.keys["recovery"]
 
     @property
     def roster(self) -> set[str]:
-        """The names in the cluster or in the spec, as the leader last wrote them to the fence."""
-        return set(self.keys["roster"].split(",")) - {""}
+        """The names in the cluster or in the spec, as they were last written to the fence."""
+        return _names(self.keys["roster"])
 
     @property
     def voters(self) -> Voters:
@@ -267,10 +276,18 @@ class SpecSource:
                 self.keys[key] = value
         self._due_at = self._now() + POLL_SECONDS
 
-    async def write_fence(self, recovery: str) -> None:
-        """Put the name of a recovery in the fence. Raises OSError and ValueError."""
-        await asyncio.to_thread(self._write, "recovery", recovery)
-        self.keys["recovery"] = self._latest_keys["recovery"] = recovery
+    def roster_update(self) -> dict[str, str]:
+        """Return the key that adds the spec's members to the roster, or {} if it has them all."""
+        assert self.spec is not None
+        written = _names(self._latest_keys["roster"])
+        names = written.union(self.spec.members)
+        return {} if names == written else {"roster": ",".join(sorted(names))}
+
+    async def write_fence(self, keys: Mapping[str, str]) -> None:
+        """Put these keys in the fence, in order. Raises OSError and ValueError."""
+        for key, value in keys.items():
+            await asyncio.to_thread(self._write, key, value)
+            self.keys[key] = self._latest_keys[key] = value
 
     async def update_roster(self, names: set[str]) -> None:
         """Put the members' names in the fence, if any, unless they are there. Log a failure."""

@@ -349,6 +349,30 @@ def test_a_new_cluster_yields_to_a_majority_of_old_volumes(managed: Managed) -> 
     assert value_of(first, b"history") == b"new"
 
 
+@pytest.mark.parametrize("is_restored", [False, True], ids=["empty", "restored by hand"])
+@pytest.mark.parametrize("denied", ["GET", "PATCH"])
+def test_a_new_cluster_waits_until_the_roster_is_written(
+    api: Api, managed: Managed, denied: str, is_restored: bool
+) -> None:
+    """Otherwise an empty n1 could later start over alone, and know nothing of n2 and n3."""
+    snapshot = save(managed.cluster[0])
+    kill_together(*managed.cluster)
+    api.fence, api.denied = None, {denied}
+    for member in managed.cluster:
+        voters_file(member).unlink(missing_ok=True)
+        member.wipe()
+        if is_restored:
+            restore(member, snapshot, *managed.cluster)
+        member.start()
+    state = "a cluster spec" if is_restored and denied == "GET" else "the Kubernetes API"
+    for member in managed.cluster:
+        says(member, f"waiting for {state}")
+        assert member.connect().send("GET", "/readyz")[0] == 503
+    api.denied = set()
+    managed.cluster.wait_healthy()
+    assert api.fence_data()["roster"] == "n1,n2,n3"
+
+
 @pytest.mark.parametrize("denied", [set(), {"GET"}], ids=["API", "kubelet's copy"])
 def test_an_empty_member_waits_for_those_that_the_spec_has_dropped(
     api: Api, managed: Managed, denied: set[str]
@@ -592,7 +616,7 @@ def test_a_pod_s_own_note_counts_even_if_its_kubelet_has_a_fence(
     if not is_empty:
         volume.rename(first.data_dir)
     first.start(environment=cut_off)
-    says(first, "This pod has been in a cluster" if is_empty else "from before the last recovery")
+    says(first, "waiting for the Kubernetes API" if is_empty else "from before the last recovery")
     managed.lose(first)
     managed.scale(3)
     assert value_of(first, b"history") == b"real"
@@ -609,6 +633,24 @@ def test_a_pod_without_the_api_rejoins_after_each_recovery(managed: Managed) -> 
         managed.lose(other, cut_off)
         wait_whole(managed.cluster)
         wait_until("it has noted that", lambda r=request: r in voters_file(cut_off).read_text())
+
+
+def test_a_pod_without_the_api_joins_a_new_cluster(api: Api, new_cluster: NewCluster) -> None:
+    cluster = as_pods(api, new_cluster(3))
+    cluster[2].environment["KUBERNETES_SERVICE_PORT"] = "1"
+    wait_whole(Managed(cluster, 3).cluster)
+
+
+def test_a_pod_without_the_api_does_not_rejoin_the_lost_members(api: Api, managed: Managed) -> None:
+    survivor = managed.cluster[0]
+    managed.recover_alone(survivor)
+    wait_noted(survivor, 1)
+    survivor.kill()
+    survivor.wipe()
+    api.denied = {"GET"}
+    for member in managed.cluster:
+        member.start()
+    assert_fenced(survivor)
 
 
 def test_an_old_volume_waits_if_the_fence_is_as_old(api: Api, new_cluster: NewCluster) -> None:
@@ -734,7 +776,7 @@ async def test_a_deleted_fence_holds_until_the_request_before_it_is_in_force(
     api.spec = tmp_path / "spec.yaml"
     api.spec.write_text("members: a=http://a:1")
     source = SpecSource(load(["--cluster-spec=configmap:esker"], {}))
-    await source.write_fence("earlier")
+    await source.write_fence({"recovery": "earlier"})
     await source.update_roster({"a", "b"})
     await source.refresh()
     api.fence = None
@@ -800,13 +842,14 @@ def test_the_fence_is_written_first(api: Api, managed: Managed, key: str) -> Non
     first, *others = cluster = managed.cluster
     request = first.name if key == "survivor" else str(save(first))
     kill_together(*cluster)
-    api.denied = {"PATCH"}
+    api.fence, api.denied = None, {"PATCH"}
     managed.specify(**{key: request})
     for member in cluster:
         member.start(failpoints="recovery.before_record=exit")
     assert "403 Forbidden" in says(first, "must write the ConfigMap esker-fence")
     api.denied = set()
     assert first.wait_exit(60) == EXIT_CODE
+    assert api.fence_data()["roster"] == "n1,n2,n3"
     managed.specify()
     assert_fenced(*others)
     managed.specify(**{key: request})

@@ -1,6 +1,7 @@
 """The rendered pod spec, run as three Docker containers. `Pods` does the kubelet's part.
 
 There is no Kubernetes API, so this also shows what members can do without their cluster spec.
+They cannot found a cluster, so their first start is without that flag.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Pods:
         (self._container,) = self._pod["containers"]
         self._root = root
 
-    def start(self, name: str) -> None:
+    def start(self, name: str, *, has_spec: bool = True) -> None:
         pod, container = self._pod["securityContext"], self._container["securityContext"]
         options = [
             f"--name={PREFIX}-{name}",
@@ -64,6 +65,8 @@ class Pods:
         for alias in self._pod.get("hostAliases", ()):
             options += [f"--add-host={host}:{alias['ip']}" for host in alias["hostnames"]]
         for variable in self._container["env"]:
+            if variable["name"] == "ETCD_CLUSTER_SPEC" and not has_spec:
+                continue
             value = variable.get("value", name).replace("$(ETCD_NAME)", name)
             if reference := variable.get("valueFrom", {}).get("configMapKeyRef"):
                 if reference.get("optional"):
@@ -80,6 +83,13 @@ class Pods:
         options += [f"--entrypoint={each}" for each in self._container.get("command", [])]
         arguments = self._container.get("args", [])
         output("docker", "run", "--detach", *options, self._container["image"], *arguments)
+
+    def start_cluster(self) -> None:
+        for has_spec in (False, True):
+            for name in NAMES:
+                self.delete(name)
+                self.start(name, has_spec=has_spec)
+            self.wait_ready()
 
     def delete(self, name: str, *, wipe: bool = False) -> None:
         subprocess.run(["docker", "rm", "-f", f"{PREFIX}-{name}"], capture_output=True, check=False)
@@ -143,9 +153,7 @@ def pods(objects: Any, tmp_path: Path) -> Iterator[Pods]:
 
 def test_pods_form_a_cluster_and_survive_lost_volumes(pods: Pods) -> None:
     first, second, third = NAMES
-    for name in NAMES:
-        pods.start(name)
-    pods.wait_ready()
+    pods.start_cluster()
     assert pods.ctl(first, "put", "color", "red") == "OK"
     pods.ctl(first, "doctor")
     voters = pods.voters()
@@ -178,9 +186,7 @@ def test_the_backup_pod(pods: Pods, objects: Any, tmp_path: Path) -> None:
     backup, name = Pods(objects, "esker-backup", tmp_path), "esker-backup-0"
     try:
         backup.start(name)
-        for member in NAMES:
-            pods.start(member)
-        pods.wait_ready()
+        pods.start_cluster()
         wait_until("a snapshot is saved", lambda: " saved " in backup.log(name), 60)
         assert "cluster: ok" in backup.ctl(name, "backup", "verify", "/var/lib/esker/backup")
         # The image has boto3, which gets as far as looking for credentials.

@@ -17,6 +17,7 @@ import pytest
 
 from tests.cluster.s3 import client_environment, serving_minio
 from tests.kubeadm.cluster import BRIDGE, Kubeadm, documented, esker_as_etcd
+from tests.kubeadm.images import ESKER
 from tests.kubeadm.load import Keys
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.xdist_group("kubeadm")]
@@ -182,6 +183,21 @@ def test_history_max_deletes_old_releases(kubeadm: Kubeadm) -> None:
     assert len(kubeadm.get(secrets)["items"]) == 4
     kubeadm.shell(f"{upgrade} --history-max 2")
     assert len(kubeadm.get(secrets)["items"]) == 2
+
+
+def test_a_new_cluster_waits_until_it_may_create_the_fence(kubeadm: Kubeadm) -> None:
+    """The quota has room for the spec and for kube-root-ca.crt."""
+    kubectl = "kubectl --namespace limited"
+    kubeadm.shell("kubectl create namespace limited")
+    kubeadm.shell(f"{kubectl} create quota few --hard=configmaps=2")
+    kubeadm.wait_output(f"{kubectl} get quota few", "1/2")
+    values = f"replicas=1,image={ESKER}"
+    kubeadm.shell(f"helm install esker cluster-configs/helm -n limited {INSTALL} --set {values}")
+    kubeadm.wait_output(f"{kubectl} logs esker-0", "must write the ConfigMap esker-fence.*403")
+    kubeadm.shell(f"{kubectl} delete quota few")
+    kubeadm.wait_output(f"{kubectl} exec esker-0 -- eskerctl put color red", "^OK$")
+    assert kubeadm.get("configmap esker-fence --namespace limited")["data"]["roster"] == "esker-0"
+    kubeadm.shell("kubectl delete namespace limited")
 
 
 def test_the_operator_needs_no_cluster_dns(release: Release) -> None:

@@ -66,7 +66,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # These five are for a start while the Kubernetes API is down.
+            # These five are for a restart while the Kubernetes API is down.
             - name: ETCD_INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}, key: members }

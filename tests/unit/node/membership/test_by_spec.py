@@ -334,6 +334,17 @@ def test_files_from_before_a_learner_was_added_cannot_lead() -> None:
     assert (decision.action, decision.floor) == (Action.OPEN, Position(0, 7, 200))
 
 
+@pytest.mark.parametrize(("last_index", "action"), [(299, Action.WAIT), (300, Action.OPEN)])
+def test_an_only_voter_waits_if_its_learner_was_promoted_beyond_its_log(
+    last_index: int, action: Action
+) -> None:
+    members = [N1, replace(N2, isLearner=True)]
+    own = files("n1", members=members, position=Position(1, 1, last_index))
+    heard = Heard([Report(replace(real_state("n2"), members=[N1, N2], index=300), url("n2"))])
+    voters = Voters(1, 200, ORIGIN, members=2)
+    assert heed_voters(voters, own, heard, Decision(Action.OPEN, Reason.INTACT)).action is action
+
+
 @pytest.mark.parametrize(("removed", "action"), [([8], Action.WAIT), ([8, 9], Action.OPEN)])
 def test_only_a_removal_explains_fewer_voters_in_a_longer_log(
     removed: list[int], action: Action
