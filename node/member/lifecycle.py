@@ -208,7 +208,9 @@ class _Lifecycle:
         elif decision.action is Action.FOUND:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")
-            if fence := self._fence():
+            # A founder without the API may know of no fence, and would be fenced out later.
+            fence = decision.cluster.state.fence if decision.cluster else self._fence()
+            if fence:
                 files.record(Record(fence=fence))
             loaded = await files.create(None, decision.floor)
         else:

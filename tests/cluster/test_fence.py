@@ -635,10 +635,18 @@ def test_a_pod_without_the_api_rejoins_after_each_recovery(managed: Managed) -> 
         wait_until("it has noted that", lambda r=request: r in voters_file(cut_off).read_text())
 
 
-def test_a_pod_without_the_api_joins_a_new_cluster(api: Api, new_cluster: NewCluster) -> None:
-    cluster = as_pods(api, new_cluster(3))
-    cluster[2].environment["KUBERNETES_SERVICE_PORT"] = "1"
+def test_a_pod_without_the_api_joins_a_new_cluster_and_records_its_fence(
+    api: Api, new_cluster: NewCluster
+) -> None:
+    """Its kubelet has never seen a recovery."""
+    api.fence = {"data": {"recovery": "survivor: n1"}}
+    *_, cut_off = cluster = as_pods(api, new_cluster(3))
+    cut_off.environment["KUBERNETES_SERVICE_PORT"] = "1"
     wait_whole(Managed(cluster, 3).cluster)
+    cut_off.stop()
+    del cut_off.environment["KUBERNETES_SERVICE_PORT"]
+    cut_off.start()
+    cut_off.wait_healthy()
 
 
 def test_a_pod_without_the_api_does_not_rejoin_the_lost_members(api: Api, managed: Managed) -> None:
