@@ -42,7 +42,7 @@ from esker.node.membership.by_spec import (
 from esker.node.membership.decision import Action, Decision, Reason, decide
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.peers import Description
-from esker.node.membership.spec import SpecSource, fence_name
+from esker.node.membership.spec import SpecSource, Voters, fence_name
 from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
@@ -255,6 +255,8 @@ class _Lifecycle:
                 await asyncio.sleep(_EARLY_POLL_SECONDS)
                 continue
             decision = self._decide(heard)
+            if decision.reason is Reason.OUTGROWN and decision.cluster:
+                await self._note_voters(decision.cluster.state)
             if decision.action is Action.ADOPT:
                 await self._work_on("the conversion of etcd's data", files.adopt(decision))
                 continue
@@ -295,6 +297,13 @@ class _Lifecycle:
         before = self._spec, self._source.fence, self._source.roster
         await self._source.refresh()
         return (self._source.current, self._source.fence, self._source.roster) == before
+
+    async def _note_voters(self, peer: Description) -> None:
+        """Keep what only `peer` knows, or these old files would serve as soon as it is down."""
+        assert self._source is not None
+        file = self._source.voters_file
+        if file.path and (file.voters.origin != peer.origin or file.voters.index < peer.index):
+            await file.update(Voters.of(peer, removed=len(self._files.found.removed)))
 
     def _fence(self) -> str:
         """What a cluster that starts now must record, so that the fence lets it run."""

@@ -143,10 +143,12 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     A member that has merely missed a scale-up follows the leader once there is one, but an only
     voter would elect itself. That leader may fail at once, so the entry in `voters` becomes the
     member's floor. It is committed, and so holds up no rightful candidate.
+
+    The result has a `cluster` only if a peer has reported growth that `voters` lacks.
     """
     is_unaware = decision.reason is Reason.INTACT and voters.count == 1
-    if is_unaware and _has_missed_promotion(directory.state, heard):
-        return Decision(Action.WAIT, Reason.OUTGROWN)
+    if is_unaware and (peer := _promoted_learner(directory.state, heard)):
+        return Decision(Action.WAIT, Reason.OUTGROWN, Cluster(peer))
     if decision.action is not Action.OPEN or not is_outgrown(directory, voters):
         return decision
     files, floor = directory.state, Position(last_term=voters.term, last_index=voters.index)
@@ -162,16 +164,16 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     return Decision(Action.OPEN, Reason.OUTGROWN, floor=floor)
 
 
-def _has_missed_promotion(files: Description, heard: Heard) -> bool:
-    """Whether these are an only voter's files, and its learner now votes and is beyond its log."""
+def _promoted_learner(files: Description, heard: Heard) -> Description | None:
+    """If these are an only voter's files, a learner that now votes and is beyond their log."""
     learners = {member.ID for member in files.members if member.isLearner}
     if len(files.voters) != 1 or files.member in learners:
-        return False
-    peers = (report.state for report in heard.reports if _share_a_log(report.state, files))
-    return any(
-        peer.member in learners.intersection(peer.voters) and peer.index > files.position.last_index
-        for peer in peers
-    )
+        return None
+    for peer in (report.state for report in heard.reports if _share_a_log(report.state, files)):
+        is_promoted = peer.member in learners and peer.member in peer.voters
+        if is_promoted and peer.index > files.position.last_index:
+            return peer
+    return None
 
 
 def is_outgrown(directory: Directory, voters: Voters) -> bool:

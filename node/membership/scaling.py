@@ -148,16 +148,7 @@ class Scaling(Feature):
             await asyncio.sleep(STEP_SECONDS)
 
     def _own_voters(self) -> Voters:
-        own = self._directory().state
-        return Voters(
-            count=len(own.voters),
-            index=own.index,
-            term=own.lineage.term,
-            origin=own.origin,
-            fence=own.fence,
-            removed=len(self._members.removed()),
-            members=len(own.members),
-        )
+        return Voters.of(self._directory().state, removed=len(self._members.removed()))
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""

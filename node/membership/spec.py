@@ -30,6 +30,7 @@ import msgspec
 from esker.node.api.messages import Member
 from esker.node.config import values
 from esker.node.config.settings import NodeConfig
+from esker.node.membership.peers import Description
 from esker.node.net.kubernetes import CONFIG_MAP, ApiServer
 from esker.raft.net.throttle import ThrottledWarnings
 
@@ -131,6 +132,19 @@ class Voters(msgspec.Struct, frozen=True):
     term: int = 0
     removed: int = 0
     members: int = 0
+
+    @classmethod
+    def of(cls, state: Description, *, removed: int) -> Voters:
+        """Count the voters in the description of a running member."""
+        return cls(
+            count=len(state.voters),
+            index=state.index,
+            term=state.lineage.term,
+            origin=state.origin,
+            fence=state.fence,
+            removed=removed,
+            members=len(state.members),
+        )
 
     def differs_from(self, other: Voters) -> bool:
         """Whether anything but the log entry differs."""

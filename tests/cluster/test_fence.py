@@ -681,6 +681,43 @@ def test_an_old_volume_waits_if_the_fence_is_as_old(api: Api, new_cluster: NewCl
     assert value_of(first, b"history") == b"real"
 
 
+def test_an_only_voter_remembers_a_promotion_that_the_fence_has_missed(
+    api: Api, new_cluster: NewCluster
+) -> None:
+    """Its volume is a copy from when n2 was a learner, and only n2 can tell it so."""
+    managed = Managed(as_pods(api, new_cluster(2)), 1)
+    first, second = managed.machines
+    api.wait_voters(1)
+    managed.specify(managed.machines)
+    api.wait_roster("n1,n2")
+    api.denied = {"PATCH"}
+    second.start()
+    says(first, "cannot write the voters")
+    first.stop()
+    volume, old_fence = shutil.copytree(first.data_dir, first.directory / "volume"), api.fence
+    api.denied = set()
+    managed.scale(2)
+    first.client.put(b"history", b"real")
+    managed.cluster.wait_same_history()
+    api.wait_voters(2)
+    first.kill()
+    api.fence = old_fence
+    put_back(first, volume)
+    voters_file(first).unlink()
+    first.start()
+    says(first, OUTGROWN)
+
+    kill_together(first, second)
+    earlier = len(first.log())
+    first.start()
+    wait_until("it waits again", lambda: OUTGROWN in first.log()[earlier:])
+    assert first.connect().send("GET", "/readyz")[0] == 503
+    managed.specify(survivor=second.name)
+    second.start()
+    wait_recovered(managed.cluster, "survivor: n2")
+    assert value_of(first, b"history") == b"real"
+
+
 def test_a_volume_from_before_a_scale_up_can_be_the_survivor(
     managed: Managed, outgrown: Member
 ) -> None:
