@@ -45,7 +45,7 @@ class Saboteur:
             return []
         voters = [each for each in self._cluster.living() if leader.members.is_voter(each.number)]
         listed = len(leader.members.conf_state.voters)
-        intact = [each for each in voters if each.name not in keeper.broken]
+        intact = [each for each in filter(_reached_floor, voters) if each.name not in keeper.broken]
         has_quorum = len(intact) - 1 > (len(intact) + len(keeper.broken)) // 2
         return intact if has_quorum and len(intact) + len(keeper.broken) >= listed else []
 
@@ -169,6 +169,12 @@ class Saboteur:
             keeper.unmounted = False
             swap(volumes)
         return True
+
+
+def _reached_floor(member: SimMember) -> bool:
+    """Below its floor, a member may deny its vote to an intact log, so it is not intact itself."""
+    floor = member.parts.driver._node.raft.config.floor
+    return member.parts.consensus.applied_index >= floor.last_index
 
 
 def _started(member: SimMember) -> list[str]:

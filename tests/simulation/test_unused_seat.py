@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import product
+from random import Random
 
 import pytest
 
@@ -19,8 +20,12 @@ from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import CLUSTER
 from esker.node.member.parts import Parts
 from esker.raft.core.message import Message, MessageType
+from tests.simulation.history import History
+from tests.simulation.keeper import Keeper
+from tests.simulation.sabotage import Saboteur
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
 from tests.simulation.sim_network import peer_url
+from tests.simulation.swarm import draw
 from tests.simulation.test_divergence import kill, put
 from tests.simulation.test_membership import (
     SETTINGS,
@@ -132,6 +137,24 @@ def test_it_votes_for_no_log_that_is_behind_one_that_it_has_heard_of(
             await until(lambda: x.down)
             x.start()
         await nothing_is_lost_once_a_returns(cluster, a)
+
+    simulate(scenario)
+
+
+def test_the_saboteur_spares_the_others_until_it_has_reached_its_floor() -> None:
+    """Until then X is as good as damaged: A and B need each other to elect a leader."""
+
+    async def scenario(cluster: SimCluster) -> None:
+        x = await added_voter(cluster)
+        await put(cluster, b"acknowledged", 3)
+        random = Random(1)
+        keeper = Keeper(cluster, History(cluster.journal), random, draw(1, random))
+        saboteur = Saboteur(keeper, random)
+        x.start()
+        await until(lambda: x.serving, 0.0001)
+        assert not saboteur.expendable()
+        await all_have_the_writes(cluster)
+        await until(lambda: len(saboteur.expendable()) == 3)
 
     simulate(scenario)
 
