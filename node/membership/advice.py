@@ -169,15 +169,16 @@ _ADVICE = {
         "This member may lack the current data, and the cluster spec has dropped members that may"
         " have it: {peer_names}. List them again (with Helm: raise replicas). If the cluster then"
         " has no quorum, {force}. Only if their volumes are gone for good, as in a new"
-        " installation, run `kubectl delete configmap {fence}`. The cluster then starts EMPTY,"
+        " installation, delete their PersistentVolumeClaims, and run"
+        " `kubectl delete configmap {fence} --ignore-not-found`. The cluster then starts EMPTY,"
         " unless the spec has a restore",
         "the dropped members",
     ),
     Reason.CUT_OFF: Advice(
         "{data_dir} is empty, and this member cannot check whether others have the data. Before"
-        " it starts a cluster, it must read its cluster spec, the ConfigMap {fence} and the"
-        " EndpointSlices. Check the pod's role and any NetworkPolicy. The error is in the line"
-        " `cannot use --cluster-spec`",
+        " it starts a cluster, it must read its cluster spec, the ConfigMap {fence}, the"
+        " EndpointSlices and the PersistentVolumeClaims. Check the pod's role and any"
+        " NetworkPolicy. The error is in the line `cannot use --cluster-spec`",
         "the Kubernetes API",
     ),
     Reason.OUTGROWN: Advice(

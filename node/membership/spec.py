@@ -11,8 +11,9 @@ It is opt-in (`--cluster-spec`). Every member polls the same document, a YAML fi
 A ConfigMap also has a fence: a second ConfigMap that names the last recovery. The members write it
 themselves, so it outlives the request, a rollback and the release. Files that have not recorded
 that name are not served. The fence also has the roster, the names of those who may have data: no
-cluster is founded or restored without them. And it counts the voters, so that files from before a
-scale-up form no quorum of their own. A file has no fence, since each machine may have its own.
+cluster is founded or restored without them. While it is missing, the pods that have a volume claim
+stand in. And the fence counts the voters, so that files from before a scale-up form no quorum of
+their own. A file has no fence, since each machine may have its own.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping
+import re
+import string
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -118,6 +121,16 @@ def _names(roster: str) -> set[str]:
     return set(roster.split(",")) - {""}
 
 
+def _pods_with_claims(own_name: str, claims: Iterable[str]) -> set[str]:
+    """Return the pods of this one's StatefulSet that have a claim from the template `data`.
+
+    >>> _pods_with_claims("esker-0", ["data-esker-2", "data-esker-backup-0", "data-prod-esker-1"])
+    {'esker-2'}
+    """
+    pattern = re.compile(rf"data-({re.escape(own_name.rstrip(string.digits))}\d+)")
+    return {match[1] for claim in claims if (match := pattern.fullmatch(claim))}
+
+
 class Voters(msgspec.Struct, frozen=True):
     """A cluster has had `count` voters since the log entry at `index` and `term`, at the latest.
 
@@ -199,6 +212,8 @@ class SpecSource:
     - `keys`: the fence's keys in force. A new value counts at once. A deletion counts only once a
       request that came before it is in force, or old members would serve in between.
     - `_latest_keys`: those that were read or written last.
+    - `_claimants`: the pods that have a volume claim, if the fence was last read without a roster.
+      Otherwise the claims do not count, because removed members keep theirs.
     - `is_fence_behind`: whether an update has failed since the fence was last read.
 
     The argument `keys` has those from before a restart.
@@ -208,11 +223,13 @@ class SpecSource:
         self.keys = {key: os.environ.get(name, "") for key, name in FENCE_VARIABLES.items()}
         self.keys.update(keys or {})
         self._latest_keys = dict(self.keys)
+        self._claimants: set[str] = set()
         self.is_fence_behind = False
         self.spec: Spec | None = None
         self._latest: Spec | None = None
         self.addresses: Mapping[str, str] = {}
         self._place = config.cluster_spec
+        self._own_name = config.name
         self._own_host = urlsplit(config.own_peer_urls[0]).hostname or ""
         self._now: Callable[[], float] = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
@@ -236,8 +253,8 @@ class SpecSource:
 
     @property
     def roster(self) -> set[str]:
-        """The names in the cluster or in the spec, as they were last written to the fence."""
-        return _names(self.keys["roster"])
+        """Those who may have data: the names in the fence or, failing that, on volume claims."""
+        return _names(self.keys["roster"]) | self._claimants
 
     @property
     def voters(self) -> Voters:
@@ -345,6 +362,8 @@ class SpecSource:
                 self._latest_keys = {key: fence.get(key, "") for key in FENCE_VARIABLES}
                 if data is None:
                     raise OSError("there is no such ConfigMap")
+                claims = [] if fence.get("roster") else api.claims()
+                self._claimants = _pods_with_claims(self._own_name, claims)
                 return data, api.pod_addresses(self._own_host.partition(".")[2])
         import yaml
 

@@ -72,6 +72,11 @@ class ApiServer:
             if "hostname" in endpoint
         }
 
+    def claims(self) -> list[str]:
+        """Return the names of the PersistentVolumeClaims in the pod's namespace."""
+        path = f"/api/v1/namespaces/{self._namespace}/persistentvolumeclaims"
+        return [claim["metadata"]["name"] for claim in self._call("GET", path)["items"]]
+
     def _path_of(self, config_map: str) -> str:
         return f"/api/v1/namespaces/{self._namespace}/configmaps/{quote(config_map)}"
 

@@ -52,6 +52,7 @@ class Api(ThreadingHTTPServer):
         self.context.load_cert_chain(*authority.issue("api"))
         self.spec = Path()
         self.fence: Any = None
+        self.claims: list[str] = []
         self.denied: set[str] = set()
         self.refused_writes = 0
 
@@ -82,6 +83,9 @@ class Handler(BaseHTTPRequestHandler):
             "esker": {"data": yaml.safe_load(self.server.spec.read_text()) or {}},
             "esker-fence": self.server.fence,
             "endpointslices": {"items": []},
+            "persistentvolumeclaims": {
+                "items": [{"metadata": {"name": claim}} for claim in self.server.claims]
+            },
         }[name]
         body = json.dumps(found).encode()
         self.send_response(
@@ -391,6 +395,54 @@ def test_an_empty_member_waits_for_those_that_the_spec_has_dropped(
     managed.specify([first, *others])
     wait_whole(managed.cluster.start())
     assert value_of(first, b"history") == b"real"
+
+
+@pytest.mark.parametrize("is_restored", [False, True], ids=["founding", "restoring"])
+def test_without_a_roster_the_claims_count(api: Api, managed: Managed, is_restored: bool) -> None:
+    """The fence was deleted, or left behind when the namespace moved."""
+    first, *others = managed.cluster
+    request = {"restore": save(first)} if is_restored else {}
+    first.client.put(b"history", b"real")
+    kill_together(first, *others)
+    api.fence = None
+    foreign = ["data-n-backup-0", "data-n4-0", "data-prod-n5", "n6"]
+    api.claims = ["data-n1", "data-n2", "data-n3", *foreign]
+    api.denied = {"persistentvolumeclaims"}
+    managed.specify([first], **request)
+    first.flags["initial-cluster"] = f"n1={first.peer_url}"
+    managed.lose(first)
+    says(first, "persistentvolumeclaims: 403")
+    api.denied = set()
+    says(first, "has dropped members that may have it: n2, n3.")
+    assert api.fence is None
+    managed.specify([first, *others])
+    wait_whole(managed.cluster.start())
+    assert value_of(first, b"history") == b"real"
+
+
+def test_starting_over_takes_deleting_the_claims_and_the_fence(api: Api, managed: Managed) -> None:
+    first, *others = managed.cluster
+    api.claims = ["data-n1", "data-n2", "data-n3"]
+    api.wait_roster("n1,n2,n3")
+    kill_together(first, *others)
+    managed.specify([first])
+    managed.lose(first)
+    assert "PersistentVolumeClaims" in says(first, "has dropped members that may have it: n2, n3.")
+    api.claims.remove("data-n2")
+    api.fence = None
+    managed.lose(first)
+    says(first, "has dropped members that may have it: n3.")
+    api.claims.remove("data-n3")
+    first.wait_healthy()
+
+
+def test_the_claims_of_removed_members_hold_up_no_restore(api: Api, managed: Managed) -> None:
+    first = managed.cluster[0]
+    api.claims = ["data-n1", "data-n2", "data-n3"]
+    managed.scale(1)
+    api.wait_roster("n1")
+    managed.specify([first], restore=save(first))
+    says(first, "restoring a snapshot")
 
 
 def test_an_old_volume_does_not_repeat_a_restore_without_the_dropped_members(

@@ -261,7 +261,7 @@ def test_scaling(release: Release) -> None:
 
 
 def test_replicas_is_lowered_to_an_empty_pod(release: Release) -> None:
-    """The other pods are down, so they are not removed."""
+    """The other pods are down, so they are not removed. Without the fence, their claims count."""
     release.ctl("put history real")
     release.shell(f"kubectl cordon {ALL_NODES}; kubectl delete pod esker-1 esker-2")
     release.lose_volumes("esker-0")
@@ -272,6 +272,10 @@ def test_replicas_is_lowered_to_an_empty_pod(release: Release) -> None:
     variables = release.shell("kubectl exec esker-0 -- env").splitlines()
     assert "ESKER_ROSTER=esker-0,esker-1,esker-2" in variables
     assert any(line.startswith('ESKER_VOTERS={"count":3,') for line in variables)
+
+    release.shell("kubectl delete configmap esker-fence; kubectl delete pod esker-0")
+    release.wait_log("esker-0", "has dropped members that may have it: esker-1, esker-2")
+    assert "ESKER_ROSTER" not in release.shell("kubectl exec esker-0 -- env")
     release.set("replicas=3")
     release.wait_members(3)
     assert release.ctl("get history --print-value-only") == "real"

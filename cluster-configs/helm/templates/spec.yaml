@@ -60,7 +60,8 @@ metadata:
   labels: {{- include "esker.labels" . | nindent 4 }}
 ---
 # A member reads the spec, and its peers' addresses, which DNS caches for too long. It creates the
-# fence itself, so that no upgrade, rollback or pruning removes it.
+# fence itself, so that no upgrade, rollback or pruning removes it. Without a fence, the claims tell
+# it who may have data.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -69,6 +70,7 @@ metadata:
 rules:
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [get] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-fence], verbs: [get, create, patch] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
