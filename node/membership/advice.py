@@ -169,9 +169,9 @@ _ADVICE = {
         "This member may lack the current data, and the cluster spec has dropped members that may"
         " have it: {peer_names}. List them again (with Helm: raise replicas). If the cluster then"
         " has no quorum, {force}. Only if their volumes are gone for good, as in a new"
-        " installation, delete their PersistentVolumeClaims, and run"
-        " `kubectl delete configmap {fence} --ignore-not-found`. The cluster then starts EMPTY,"
-        " unless the spec has a restore",
+        " installation, delete their PersistentVolumeClaims, run"
+        " `kubectl delete configmap {fence} --ignore-not-found`, and clear any survivor. The"
+        " cluster then starts EMPTY, unless the spec has a restore",
         "the dropped members",
     ),
     Reason.CUT_OFF: Advice(

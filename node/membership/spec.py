@@ -308,10 +308,10 @@ class SpecSource:
         self._due_at = self._now() + POLL_SECONDS
 
     def roster_update(self) -> dict[str, str]:
-        """Return the key that adds the spec's members to the roster, or {} if it has them all."""
+        """Return the key that adds the spec's members and the claimants to the roster, or {}."""
         assert self.spec is not None
         written = _names(self._latest_keys["roster"])
-        names = written.union(self.spec.members)
+        names = written.union(self.spec.members, self._claimants)
         return {} if names == written else {"roster": ",".join(sorted(names))}
 
     async def write_fence(self, keys: Mapping[str, str]) -> None:

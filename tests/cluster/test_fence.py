@@ -52,7 +52,7 @@ class Api(ThreadingHTTPServer):
         self.context.load_cert_chain(*authority.issue("api"))
         self.spec = Path()
         self.fence: Any = None
-        self.claims: list[str] = []
+        self.claims: list[dict[str, Any]] = []
         self.denied: set[str] = set()
         self.refused_writes = 0
 
@@ -83,9 +83,7 @@ class Handler(BaseHTTPRequestHandler):
             "esker": {"data": yaml.safe_load(self.server.spec.read_text()) or {}},
             "esker-fence": self.server.fence,
             "endpointslices": {"items": []},
-            "persistentvolumeclaims": {
-                "items": [{"metadata": {"name": claim}} for claim in self.server.claims]
-            },
+            "persistentvolumeclaims": {"items": self.server.claims},
         }[name]
         body = json.dumps(found).encode()
         self.send_response(
@@ -168,6 +166,10 @@ def as_pods(api: Api, cluster: Cluster) -> Cluster:
         member.flags["cluster-spec"] = "configmap:esker"
         member.environment["ESKER_VOTERS_FILE"] = str(voters_file(member))
     return cluster
+
+
+def bound_claims(*names: str) -> list[dict[str, Any]]:
+    return [{"metadata": {"name": name}, "spec": {"volumeName": "volume"}} for name in names]
 
 
 def voters_file(member: Member) -> Path:
@@ -406,7 +408,7 @@ def test_without_a_roster_the_claims_count(api: Api, managed: Managed, is_restor
     kill_together(first, *others)
     api.fence = None
     foreign = ["data-n-backup-0", "data-n4-0", "data-prod-n5", "n6"]
-    api.claims = ["data-n1", "data-n2", "data-n3", *foreign]
+    api.claims = bound_claims("data-n1", "data-n2", "data-n3", *foreign)
     api.denied = {"persistentvolumeclaims"}
     managed.specify([first], **request)
     first.flags["initial-cluster"] = f"n1={first.peer_url}"
@@ -422,23 +424,52 @@ def test_without_a_roster_the_claims_count(api: Api, managed: Managed, is_restor
 
 def test_starting_over_takes_deleting_the_claims_and_the_fence(api: Api, managed: Managed) -> None:
     first, *others = managed.cluster
-    api.claims = ["data-n1", "data-n2", "data-n3"]
+    api.claims = bound_claims("data-n1", "data-n2", "data-n3")
     api.wait_roster("n1,n2,n3")
     kill_together(first, *others)
     managed.specify([first])
     managed.lose(first)
     assert "PersistentVolumeClaims" in says(first, "has dropped members that may have it: n2, n3.")
-    api.claims.remove("data-n2")
+    # A pod on a dead node holds up the deletion.
+    api.claims[1]["metadata"]["deletionTimestamp"] = "2027-01-01T00:00:00Z"
     api.fence = None
     managed.lose(first)
     says(first, "has dropped members that may have it: n3.")
-    api.claims.remove("data-n3")
+    api.claims.pop()
     first.wait_healthy()
+
+
+@pytest.mark.parametrize("source", ["", "volumeName", "selector", "dataSource", "dataSourceRef"])
+async def test_a_claim_counts_only_if_it_may_have_data(
+    api: Api, tmp_path: Path, source: str
+) -> None:
+    """A pod that was never scheduled has a claim too, but no volume."""
+    api.spec = tmp_path / "spec.yaml"
+    api.spec.write_text("members: n1=http://127.0.0.1:2380")
+    api.claims = [{"metadata": {"name": "data-n2"}, "spec": {source: "old"} if source else {}}]
+    spec = SpecSource(load(["--name=n1", "--cluster-spec=configmap:esker"], {}))
+    await spec.refresh()
+    assert spec.roster == ({"n2"} if source else set())
+
+
+def test_the_first_roster_keeps_the_pods_with_claims(api: Api, managed: Managed) -> None:
+    """A directory that was restored by hand does not wait for them, but it may never lead."""
+    first, *others = managed.cluster
+    snapshot = save(first)
+    kill_together(first, *others)
+    api.fence, api.claims = None, bound_claims("data-n1", "data-n2", "data-n3")
+    managed.specify([first])
+    voters_file(first).unlink(missing_ok=True)
+    first.wipe()
+    restore(first, snapshot, first, *others)
+    first.start()
+    wait_until("there is a fence", api.fence_data)
+    assert api.fence_data()["roster"] == "n1,n2,n3"
 
 
 def test_the_claims_of_removed_members_hold_up_no_restore(api: Api, managed: Managed) -> None:
     first = managed.cluster[0]
-    api.claims = ["data-n1", "data-n2", "data-n3"]
+    api.claims = bound_claims("data-n1", "data-n2", "data-n3")
     managed.scale(1)
     api.wait_roster("n1")
     managed.specify([first], restore=save(first))
