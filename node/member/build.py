@@ -54,7 +54,7 @@ from esker.node.storage.bootstrap import (
 )
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
-from esker.node.storage.divergence import lost_writes_message, record_divergence
+from esker.node.storage.divergence import record_lost_writes
 from esker.node.storage.recovery import Recoveries, SeenRestores
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
@@ -263,9 +263,7 @@ class Builder:
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Diverged):
-            disk, config = self._seams.disk, self._config
-            error = Diverged(lost_writes_message(disk, config, str(error)))
-            record_divergence(disk, config, str(error))
+            error = record_lost_writes(self._seams.disk, self._config, str(error))
         self._shutdown.fail(error)
 
     def _open_backend(self, path: str) -> LmdbBackend:

@@ -47,7 +47,7 @@ from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
 from esker.node.storage.damage import damage_in, salvage_advice
-from esker.node.storage.divergence import GAVE_WAY, record_divergence
+from esker.node.storage.divergence import GAVE_WAY, record_divergence, record_lost_writes
 from esker.node.storage.file_guard import FilesGone
 from esker.node.storage.recovery import Record
 from esker.node.storage.restore import RestoreError
@@ -79,7 +79,7 @@ async def run_member(
     """Run a member until `shutdown`. Call `opened` before it joins Raft, `serving` once it accepts
     clients, and `stopped` once it has closed its files. `memory` comes from a `Restart`.
 
-    Raises Restart, BootstrapError with advice for the operator, or whatever stopped the member.
+    Raises Restart, BootstrapError or Diverged with advice, or whatever stopped the member.
     """
     memory = memory or Memory()
     if memory.files is SeenFiles.PRESENT and (config.auto_tls or config.peer_auto_tls):
@@ -183,7 +183,7 @@ class _Lifecycle:
     # -- starting
 
     async def start(self) -> RunningMember:
-        """Wait until this member knows who it is, and build it. Raises BootstrapError."""
+        """Wait until this member knows who it is, and build it. Raises as `run_member` does."""
         files = self._files
         # Listening also catches a wrong address in time. The first start persists every member's
         # peer URLs, so fixing the flag afterwards would have no effect.
@@ -396,6 +396,8 @@ class _Lifecycle:
 
     async def _exit(self, directory: Directory, decision: Decision, heard: Heard) -> Exception:
         advice = self._advise(directory, decision, heard)
+        if decision.reason is Reason.CONFLICT:
+            return record_lost_writes(self._seams.disk, self._config, advice.text)
         if not self._config.force_new_cluster:  # With the flag, it exits before it forces anything.
             self._keep_down(decision, advice.text)
         return BootstrapError(advice.text + await asyncio.to_thread(self._salvage, advice))
@@ -476,7 +478,7 @@ class _Lifecycle:
             )
             self._files.mark_forgetful(finding)
             raise Restart(finding)
-        if not member.parts.replica.leader_changes:
+        if decision.reason is Reason.CONFLICT or not member.parts.replica.leader_changes:
             raise await self._exit(directory, decision, heard)
         log.warning(self._advise(directory, decision, heard).text)
 

@@ -152,6 +152,7 @@ _ADVICE = {
         "the other members to be restored",
     ),
     Reason.DIVERGED: Advice("{finding}"),
+    Reason.CONFLICT: Advice("this member's log conflicts with that of {cluster}"),
     Reason.NOT_ADDED: Advice(
         "This member is not part of {cluster}. Its leader adds the members in the cluster spec, one"
         " at a time. If that takes long, check that the spec lists {name}={urls}, and that the"

@@ -15,7 +15,14 @@ otherwise discard all writes since. A survivor needs no such rule, as it must ha
 
 from __future__ import annotations
 
-from esker.node.membership.decision import LISTEN_SECONDS, Action, Decision, Reason, decide
+from esker.node.membership.decision import (
+    LISTEN_SECONDS,
+    Action,
+    Decision,
+    Reason,
+    decide,
+    keep_if_conflicting,
+)
 from esker.node.membership.facts import (
     Cluster,
     Condition,
@@ -65,7 +72,7 @@ def decide_by_spec(flags: Flags, spec: Spec | None, directory: Directory, heard:
         if _is_later(cluster.state, files, recovery) and not directory.is_empty:
             return _after_recovery(flags, recovery, directory, heard, cluster)
         if not is_superseded and _is_outside(flags, directory, cluster):
-            return _with_new_id(flags, heard, cluster)
+            return keep_if_conflicting(files, _with_new_id(flags, heard, cluster))
     if is_superseded:
         return Decision(Action.WAIT, Reason.RECOVERED)
     decision = decide(flags._replace(is_existing=False), directory, heard)

@@ -14,6 +14,7 @@ from enum import Enum, auto
 from typing import NamedTuple, TypeGuard
 
 from esker.node.api.messages import Member
+from esker.node.apply.lineage import conflict
 from esker.node.membership.facts import (
     Cluster,
     Condition,
@@ -61,6 +62,7 @@ class Reason(Enum):
     """The rows of the table in docs/self-repair.md. `advice.py` has their messages."""
 
     CLAIMED = "claimed"
+    CONFLICT = "conflict"
     CUT_OFF = "cut-off"
     DIVERGED = "diverged"
     DROPPED = "dropped"
@@ -156,6 +158,24 @@ _Home = tuple[Cluster, Member]
 
 def decide(flags: Flags, directory: Directory, heard: Heard) -> Decision:
     """Return what the member does next. It must have asked every peer that it knows of."""
+    return keep_if_conflicting(directory.state, _by_condition(flags, directory, heard))
+
+
+def keep_if_conflicting(files: Description, decision: Decision) -> Decision:
+    """Exit, if `decision` would give up files with committed entries that their cluster lacks.
+
+    A longer log need not contain a shorter one: the cluster may have been reset to old copies, and
+    gone on from there. Its member list then says nothing about these files.
+    """
+    if decision.action not in (Action.REPLACE, Action.JOIN) or decision.cluster is None:
+        return decision
+    theirs = decision.cluster.state
+    if files.origin == theirs.origin != 0 and conflict(files.lineage, theirs.lineage):
+        return Decision(Action.EXIT, Reason.CONFLICT, decision.cluster)
+    return decision
+
+
+def _by_condition(flags: Flags, directory: Directory, heard: Heard) -> Decision:
     match directory.condition:
         case Condition.RESTORING:
             return Decision(Action.WAIT, Reason.RESTORING)

@@ -13,6 +13,7 @@ from esker.mvcc.lmdb.generations import DATA
 from esker.node.config.settings import NodeConfig
 from esker.node.storage.bootstrap import Directories
 from esker.node.storage.damage import move_away_command, read_note, remove_note, write_note
+from esker.raft.core.errors import Diverged
 from esker.raft.wal.disk import Disk
 
 log = logging.getLogger("esker.bootstrap")
@@ -46,14 +47,14 @@ def forget_divergence(disk: Disk, config: NodeConfig) -> None:
     remove_note(disk, Directories.of(config).divergence_marker)
 
 
-def lost_writes_message(disk: Disk, config: NodeConfig, finding: str) -> str:
-    """Add advice to the finding that the cluster lacks writes that this member has."""
+def record_lost_writes(disk: Disk, config: NodeConfig, finding: str) -> Diverged:
+    """Record that the cluster lacks writes that this member has. Return the error, with advice."""
     backend = Directories.of(config).backend
     try:
         generation = disk.read(os.path.join(backend, "CURRENT")).decode(errors="replace").strip()
     except OSError:
         generation = "*"
-    return (
+    message = (
         f"{finding}. The cluster has lost writes, probably because a member was reset to an older"
         f" copy of its data. {config.data_dir} is intact and may hold the only copy of them, so"
         " this member stays down. Copy that directory to a safe place. To read the writes, start a"
@@ -63,3 +64,5 @@ def lost_writes_message(disk: Disk, config: NodeConfig, finding: str) -> str:
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
         " member"
     )
+    record_divergence(disk, config, message)
+    return Diverged(message)

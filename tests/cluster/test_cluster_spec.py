@@ -595,6 +595,50 @@ def test_the_log_of_a_diverged_member_is_not_compared_with_the_survivor_s(manage
     assert [value_of(member, b"history") for member in cluster] == [b"live"] * 3
 
 
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["unknown", "removed"])
+def test_the_only_copy_of_lost_writes_is_kept_although_its_id_is_no_member_s(
+    manage, is_replaced: bool
+) -> None:
+    """The others are reset to copies from before its repair, or repair its seat themselves."""
+    managed = manage(3)
+    *copied, current = cluster = managed.cluster
+    for member in copied:
+        member.stop()
+        shutil.copytree(member.data_dir, member.directory / "copy")
+    cluster.start()
+    if not is_replaced:
+        managed.lose(current)
+    wait_whole(cluster)
+    current.client.put(b"history", b"real")
+    cluster.wait_same_history()
+    for member in cluster:
+        member.stop()
+    for member in copied:
+        member.wipe()
+        (member.directory / "copy").rename(member.data_dir)
+        member.start()
+    copied[0].wait_healthy()
+    for _ in range(100):  # Their log becomes the longer one.
+        copied[0].client.put(b"history", b"reset")
+    if is_replaced:
+        volume = current.data_dir.rename(current.directory / "volume")
+        wait_whole(cluster.start())
+        current.stop()
+        current.wipe()
+        volume.rename(current.data_dir)
+
+    current.allowed_exits.add(1)
+    current.start()
+    assert current.wait_exit() == 1
+    assert "The cluster has lost writes" in (current.data_dir / "member/DIVERGED").read_text()
+    assert not list(current.data_dir.glob("member/*.damaged-*"))
+    managed.lose(*copied)
+    managed.specify(survivor=current.name)
+    current.start()
+    wait_recovered(cluster, "survivor: n3")
+    assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
+
+
 @pytest.mark.parametrize("down", [1, 2])
 def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage, down: int) -> None:
     managed = manage(3)

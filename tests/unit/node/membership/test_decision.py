@@ -15,6 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.api.messages import Member
+from esker.node.apply.lineage import Summary
 from esker.node.apply.members import NOT_STARTED
 from esker.node.config.load import load
 from esker.node.membership.advice import advise
@@ -586,6 +587,33 @@ def test_which_clusters_stop_for_an_unknown_member_with_etcds_files(
     told = Report(replace(waiting_with(etcd_files(N2, LOGS[2])), **theirs))
     decision = decide(flags, Directory(Condition.INTACT, files), Heard([told], inf))
     assert decision.action is (Action.EXIT if stops else Action.OPEN)
+
+
+@pytest.mark.parametrize(
+    ("directory", "members"),
+    [
+        pytest.param(directory_of("n3", "a peer's copy"), REAL.members, id="a peer's files"),
+        pytest.param(
+            Directory(Condition.INTACT, replace(real_state("n3"), members=[N3])),
+            REAL.members,
+            id="only member",
+        ),
+        pytest.param(
+            Directory(Condition.REMOVED, real_state("n3")),
+            [N1, N2, replace(N3, ID=4)],
+            id="removed",
+        ),
+    ],
+)
+@pytest.mark.parametrize(
+    ("term", "reason"), [(2, Reason.SEAT_USED), (4, Reason.CONFLICT)], ids=["behind", "diverged"]
+)
+def test_files_are_replaced_only_if_their_log_agrees_with_the_cluster_s(
+    directory: Directory, members: list[Member], term: int, reason: Reason
+) -> None:
+    directory = directory._replace(state=replace(directory.state, lineage=Summary(100, term)))
+    cluster = replace(REAL, index=200, members=members, has_leader=True, lineage=Summary(200, 3))
+    assert decide(flags_of("n3", "all members"), directory, heard_from(cluster)).reason is reason
 
 
 GO_AHEAD = {Reason.INTACT, Reason.NEW, Reason.REPLACED, Reason.SEAT_UNUSED}
