@@ -34,6 +34,7 @@ from esker.node.membership.by_spec import (
     decide_by_spec,
     heed_fence,
     heed_pod,
+    heed_progress,
     heed_roster,
     heed_voters,
     recovery_name,
@@ -198,7 +199,7 @@ class _Lifecycle:
         if self._source is not None:
             files.end_recovery()
         if decision.action is Action.OPEN:
-            if decision.reason is Reason.OUTGROWN:
+            if decision.reason in (Reason.OUTGROWN, Reason.BEHIND):
                 advice = self._advise(files.found, decision, heard)
                 log.warning(f"this member cannot lead until it has caught up. {advice.text}")
             loaded = await files.open(force=self._config.force_new_cluster)
@@ -236,6 +237,7 @@ class _Lifecycle:
                 decision = heed_pod(self._source.voters_file.voters.fence, found, heard, decision)
             for voters in self._source.known_voters():
                 decision = heed_voters(voters, found, heard, decision)
+            decision = heed_progress(self._source.voters, found, heard, decision)
         self._survey.announce(found, decision)
         return decision
 

@@ -190,6 +190,13 @@ _ADVICE = {
         " if they are gone for good, or have no quorum, {force}",
         "the larger cluster",
     ),
+    Reason.BEHIND: Advice(
+        "{data_dir} lacks writes that the cluster has committed, according to the ConfigMap"
+        " {fence}. Start the other members, and it catches up. If no leader is elected even then,"
+        " the volumes are old copies: put the current ones back. Only to go back to the copies, and"
+        " give up all later writes, {force}",
+        "more recent data",
+    ),
     Reason.RECOVERING: Advice(
         "The cluster spec requests a recovery ({request}), which is up to {by}; see its log."
         " If that one goes ahead, this member joins it, and keeps its old files",

@@ -171,6 +171,27 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     return Decision(Action.OPEN, Reason.OUTGROWN, floor=floor)
 
 
+def heed_progress(
+    voters: Voters, directory: Directory, heard: Heard, decision: Decision
+) -> Decision:
+    """Set a floor, if `decision` would open files that lack the entry `voters.progress`.
+
+    One member like that has only been down, but a quorum of them are old copies. The entry is
+    committed, so every rightful candidate has it. An only voter would elect itself, so it waits.
+    """
+    files = directory.state
+    origin = files.origin or directory.logged_origin
+    is_same_log = (origin, files.fence) == (voters.origin, voters.fence)
+    is_behind = is_same_log and files.position.last < voters.progress
+    if decision.action is not Action.OPEN or not is_behind:
+        return decision
+    if files.voters == [files.member]:
+        return Decision(Action.WAIT, Reason.BEHIND)
+    if decision.reason is Reason.INTACT and not heard.has_leader(files):
+        decision = decision._replace(reason=Reason.BEHIND)
+    return decision._replace(floor=Position.furthest(decision.floor, Position(0, *voters.progress)))
+
+
 def _promoted_learner(files: Description, heard: Heard) -> Description | None:
     """If these are an only voter's files, a learner that now votes and is beyond their log."""
     learners = {member.ID for member in files.members if member.isLearner}

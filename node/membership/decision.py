@@ -61,6 +61,7 @@ class Action(Enum):
 class Reason(Enum):
     """The rows of the table in docs/self-repair.md. `advice.py` has their messages."""
 
+    BEHIND = "behind"
     CLAIMED = "claimed"
     CONFLICT = "conflict"
     CUT_OFF = "cut-off"
@@ -125,9 +126,9 @@ class Reason(Enum):
 class Decision(NamedTuple):
     """What to do and why, with the cluster, the seat and the peers (by name) that it is about.
 
-    `floor` bounds what an earlier process may have promised with the seat's ID, or names the entry
-    that files from before a scale-up lack. `recovery` is a request of the cluster spec that has yet
-    to be carried out.
+    `floor` bounds what an earlier process may have promised with the seat's ID, or names a
+    committed entry that the files lack. `recovery` is a request of the cluster spec that has yet to
+    be carried out.
     """
 
     action: Action

@@ -13,13 +13,15 @@ themselves, so it outlives the request, a rollback and the release. Files that h
 that name are not served. The fence also has the roster, the names of those who may have data: no
 cluster is founded or restored without them. While it is missing, the pods that have a volume claim
 stand in. And the fence counts the voters, so that files from before a scale-up form no quorum of
-their own. A file has no fence, since each machine may have its own.
+their own, and notes the log's progress, so that no old copies do. A file has no fence, since each
+machine may have its own.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import re
 import string
@@ -29,6 +31,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
+from msgspec.structs import replace
 
 from esker.node.api.messages import Member
 from esker.node.config import values
@@ -42,6 +45,8 @@ log = logging.getLogger("esker.spec")
 FENCE_VARIABLES = {"recovery": "ESKER_FENCE", "roster": "ESKER_ROSTER", "voters": "ESKER_VOTERS"}
 """The fence as the kubelet saw it. After a reboot, a pod may start before it can reach the API."""
 POLL_SECONDS = 2.0
+PROGRESS_SECONDS = 10.0
+"""How often the leader notes its progress in the fence, unless the cluster is idle."""
 _CONFIRM_SECONDS = 0.5
 _KEYS = ("members", "survivor", "restore", "restore-options")
 
@@ -136,6 +141,7 @@ class Voters(msgspec.Struct, frozen=True):
 
     `origin` and `fence` say which cluster, as in a `Description`. `removed` counts its former
     members. `members` includes the learners, and so gives away older files before a promotion.
+    `progress` is the term and index of a recently committed entry.
     """
 
     count: int = 0
@@ -145,6 +151,7 @@ class Voters(msgspec.Struct, frozen=True):
     term: int = 0
     removed: int = 0
     members: int = 0
+    progress: tuple[int, int] = (0, 0)
 
     @classmethod
     def of(cls, state: Description, *, removed: int) -> Voters:
@@ -157,11 +164,12 @@ class Voters(msgspec.Struct, frozen=True):
             fence=state.fence,
             removed=removed,
             members=len(state.members),
+            progress=(state.lineage.term, state.index),
         )
 
     def differs_from(self, other: Voters) -> bool:
-        """Whether anything but the log entry differs."""
-        return msgspec.structs.replace(self, index=other.index, term=other.term) != other
+        """Whether anything but the log entries differs."""
+        return replace(self, index=other.index, term=other.term, progress=other.progress) != other
 
 
 class VotersFile:
@@ -182,7 +190,7 @@ class VotersFile:
                 warnings.warn(f"ignoring {self.path} until this member has replaced it: {error}")
 
     async def update(self, voters: Voters) -> None:
-        """If only the entry has changed, the earlier one stays."""
+        """If only the entries have changed, the earlier ones stay."""
         if not voters.differs_from(self.voters):
             return
         try:
@@ -234,6 +242,7 @@ class SpecSource:
         self._now: Callable[[], float] = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
         self._due_at = 0.0
+        self._progress_at = -math.inf
         self.voters_file = VotersFile(self._warnings)
 
     @property
@@ -325,9 +334,13 @@ class SpecSource:
         await self._update("roster", ",".join(sorted(names)))
 
     async def update_voters(self, voters: Voters) -> None:
-        """Like `update_roster`. If only the entry has changed, the earlier one stays."""
+        """Like `update_roster`. If only the log has changed, just note its progress, when due."""
         known = self.voters
-        if not voters.differs_from(known):
+        if voters.differs_from(known):
+            self._progress_at = self._now()
+        elif self._now() >= self._progress_at + PROGRESS_SECONDS:
+            voters, self._progress_at = replace(known, progress=voters.progress), self._now()
+        else:
             voters = known
         await self._update("voters", msgspec.json.encode(voters).decode())
 

@@ -13,6 +13,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from math import inf
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -35,6 +36,7 @@ pytestmark = pytest.mark.timeout(240)
 
 FENCED = "configmap esker-fence"
 OUTGROWN = "waiting for the larger cluster"
+BEHIND = "lacks writes that the cluster has committed"
 BELOW_FLOOR = "does not campaign: its log is below the floor"
 MOVE_ACCOUNT = """
 from esker.node.net import kubernetes
@@ -66,6 +68,13 @@ class Api(ThreadingHTTPServer):
         wait_until(
             f"the fence has {count} voters",
             lambda: json.loads(self.fence_data().get("voters", "{}")).get("count") == count,
+        )
+
+    def wait_progress(self, member: Member) -> None:
+        applied = int(member.client.status()["raftAppliedIndex"])
+        wait_until(
+            f"the fence has entry {applied}",
+            lambda: json.loads(self.fence_data()["voters"])["progress"][1] >= applied,
         )
 
     def finish_request(self, request, client_address) -> None:
@@ -840,6 +849,70 @@ def test_volumes_that_lack_one_promotion_need_a_survivor(api: Api, managed: Mana
     assert [value_of(member, b"history") for member in managed.cluster] == [b"copied"] * 3
 
 
+def reset_after_writes(api: Api, managed: Managed, *copied: Member) -> None:
+    """Kill all members, and give these their volumes from before `history` became `real`."""
+    cluster = managed.cluster
+    cluster[0].client.put(b"history", b"copied")
+    cluster.wait_same_history()
+    api.wait_voters(len(cluster.members))
+    kill_together(*cluster)
+    volumes = [shutil.copytree(each.data_dir, each.directory / "volume") for each in copied]
+    cluster.start()[0].client.put(b"history", b"real")
+    cluster.wait_same_history()
+    api.wait_progress(cluster[0])
+    kill_together(*cluster)
+    for member, volume in zip(copied, volumes, strict=True):
+        put_back(member, volume)
+        voters_file(member).unlink()
+        member.flags["log-level"] = "debug"
+
+
+@pytest.mark.parametrize("denied", [set(), {"GET"}], ids=["API", "kubelet's copy"])
+def test_a_quorum_of_old_volumes_waits_for_the_current_one(
+    api: Api, managed: Managed, denied: set[str]
+) -> None:
+    *copied, _ = cluster = managed.cluster
+    reset_after_writes(api, managed, *copied)
+    api.denied = denied
+    for member in copied:
+        member.start(environment={"ESKER_VOTERS": api.fence_data()["voters"]} if denied else {})
+    for member in copied:
+        says(member, BELOW_FLOOR)
+    wait_whole(cluster.start())
+    assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_going_back_to_old_volumes_takes_a_survivor(
+    api: Api, new_cluster: NewCluster, size: int
+) -> None:
+    managed = Managed(as_pods(api, new_cluster(size)), size)
+    cluster = managed.cluster
+    reset_after_writes(api, managed, *cluster)
+    for member in cluster:
+        member.start()
+    for member in cluster:
+        assert "survivor=" in says(member, BEHIND)
+        says(member, BELOW_FLOOR if size > 1 else "waiting for more recent data")
+    managed.specify(survivor="n1")
+    wait_recovered(cluster, "survivor: n1")
+    managed.specify()
+    managed.restart()
+    assert [value_of(member, b"history") for member in cluster] == [b"copied"] * size
+
+
+def test_a_member_that_was_only_down_catches_up_without_a_warning(
+    api: Api, managed: Managed
+) -> None:
+    first, _, late = managed.cluster
+    late.stop()
+    first.client.put(b"history", b"real")
+    api.wait_progress(first)
+    late.start()
+    wait_whole(managed.cluster)
+    assert BEHIND not in late.log()
+
+
 def test_a_scale_down_that_the_fence_has_missed_holds_nobody_up(api: Api, managed: Managed) -> None:
     api.wait_voters(3)
     api.denied = {"PATCH"}
@@ -926,6 +999,24 @@ async def test_the_voters_are_written_only_if_they_have_changed(api: Api, tmp_pa
         await source.refresh()
         await source.update_voters(Voters(count, index, term=index))
         assert json.loads(api.fence_data()["voters"])["index"] == written
+
+
+async def test_the_progress_is_written_at_intervals_and_with_each_change(
+    api: Api, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api.spec = tmp_path / "spec.yaml"
+    api.spec.write_text("members: a=http://a:1")
+    source = SpecSource(load(["--cluster-spec=configmap:esker"], {}))
+    for pause, count, index, since, progress in [
+        (inf, 3, 10, 10, 10),
+        (inf, 3, 20, 10, 10),
+        (0.0, 3, 30, 10, 30),
+        (inf, 5, 40, 40, 40),
+    ]:
+        monkeypatch.setattr("esker.node.membership.spec.PROGRESS_SECONDS", pause)
+        await source.update_voters(Voters(count, index, progress=(1, index)))
+        written = json.loads(api.fence_data()["voters"])
+        assert (written["index"], written["progress"]) == (since, [1, progress])
 
 
 @pytest.mark.parametrize("cause", ["restored by hand", "damaged"])

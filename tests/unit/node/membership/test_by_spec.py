@@ -10,7 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from esker.node.config.load import load
-from esker.node.membership.by_spec import decide_by_spec, heed_fence, heed_roster, heed_voters
+from esker.node.membership.by_spec import (
+    decide_by_spec,
+    heed_fence,
+    heed_progress,
+    heed_roster,
+    heed_voters,
+)
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Condition, Directory, Heard, Report
 from esker.node.membership.peers import Description
@@ -352,6 +358,29 @@ def test_only_a_removal_explains_fewer_voters_in_a_longer_log(
     own = files("n1", index=300, position=Position(7, 7, 300))._replace(removed=removed)
     voters = Voters(4, 200, ORIGIN, term=7, removed=1)
     assert heed_voters(voters, own, Heard(), Decision(Action.OPEN, Reason.INTACT)).action is action
+
+
+@pytest.mark.parametrize(
+    ("changes", "action", "has_floor"),
+    [
+        pytest.param({}, Action.OPEN, True, id="behind"),
+        pytest.param({"position": Position(6, 6, 300)}, Action.OPEN, True, id="an older term"),
+        pytest.param({"position": Position(7, 7, 200)}, Action.OPEN, False, id="current"),
+        pytest.param({"members": [N1]}, Action.WAIT, False, id="only voter"),
+        pytest.param(
+            {"members": [replace(N1, isLearner=True), N2]}, Action.OPEN, True, id="learner"
+        ),
+        pytest.param({"origin": 9}, Action.OPEN, False, id="another cluster"),
+        pytest.param({"fence": "r"}, Action.OPEN, False, id="recovered since"),
+    ],
+)
+def test_files_that_lack_an_entry_in_the_fence(
+    changes: dict[str, Any], action: Action, has_floor: bool
+) -> None:
+    voters, opening = Voters(origin=ORIGIN, progress=(7, 200)), Decision(Action.OPEN, Reason.INTACT)
+    decision = heed_progress(voters, files("n1", **changes), Heard(), opening)
+    floor = Position(0, 7, 200) if has_floor else Position()
+    assert (decision.action, decision.floor) == (action, floor)
 
 
 def test_a_request_gives_up_only_the_histories_that_it_has_replaced() -> None:
