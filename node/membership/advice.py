@@ -171,8 +171,9 @@ _ADVICE = {
         " have it: {peer_names}. List them again (with Helm: raise replicas). If the cluster then"
         " has no quorum, {force}. Only if their volumes are gone for good, as in a new"
         " installation, delete their PersistentVolumeClaims, run"
-        " `kubectl delete configmap {fence} --ignore-not-found`, and clear any survivor. The"
-        " cluster then starts EMPTY, unless the spec has a restore",
+        " `kubectl delete configmap {fence} --ignore-not-found`, and clear any survivor. If the"
+        " listed members' volumes are empty, the cluster then starts EMPTY, unless the spec has a"
+        " restore",
         "the dropped members",
     ),
     Reason.CUT_OFF: Advice(

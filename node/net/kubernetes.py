@@ -16,8 +16,6 @@ from esker.node.net.tls_trust import configure_trust
 CONFIG_MAP = "configmap:"
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_SECONDS = 3.0
-_VOLUME_SOURCES = ("volumeName", "selector", "dataSource", "dataSourceRef")
-"""A claim without these fields is unbound, and will get an empty volume."""
 
 
 class ApiServer:
@@ -77,14 +75,14 @@ class ApiServer:
     def claims(self) -> list[str]:
         """Return the names of the namespace's PersistentVolumeClaims that may have data.
 
-        A deleted one is left out, since a pod on a dead node keeps it listed indefinitely.
+        A deleted one is left out, since a pod on a dead node keeps it listed indefinitely. An
+        unbound one is not: it may bind to an existing volume once its pod is scheduled.
         """
         path = f"/api/v1/namespaces/{self._namespace}/persistentvolumeclaims"
         return [
             claim["metadata"]["name"]
             for claim in self._call("GET", path)["items"]
-            if any(claim["spec"].get(field) for field in _VOLUME_SOURCES)
-            and not claim["metadata"].get("deletionTimestamp")
+            if not claim["metadata"].get("deletionTimestamp")
         ]
 
     def _path_of(self, config_map: str) -> str:

@@ -448,17 +448,14 @@ def test_starting_over_takes_deleting_the_claims_and_the_fence(api: Api, managed
     first.wait_healthy()
 
 
-@pytest.mark.parametrize("source", ["", "volumeName", "selector", "dataSource", "dataSourceRef"])
-async def test_a_claim_counts_only_if_it_may_have_data(
-    api: Api, tmp_path: Path, source: str
-) -> None:
-    """A pod that was never scheduled has a claim too, but no volume."""
+async def test_an_unbound_claim_counts(api: Api, tmp_path: Path) -> None:
+    """With local volumes, a claim is bound only once its pod is scheduled."""
     api.spec = tmp_path / "spec.yaml"
     api.spec.write_text("members: n1=http://127.0.0.1:2380")
-    api.claims = [{"metadata": {"name": "data-n2"}, "spec": {source: "old"} if source else {}}]
+    api.claims = [{"metadata": {"name": "data-n2"}, "spec": {"storageClassName": "local"}}]
     spec = SpecSource(load(["--name=n1", "--cluster-spec=configmap:esker"], {}))
     await spec.refresh()
-    assert spec.roster == ({"n2"} if source else set())
+    assert spec.roster == {"n2"}
 
 
 def test_the_first_roster_keeps_the_pods_with_claims(api: Api, managed: Managed) -> None:
