@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from esker.mvcc.errors import CorruptionError
+from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import Members, new_origin
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
@@ -240,10 +241,11 @@ class DataDirectory:
             return Description(0, [])
         opened = await self._builder.opener.verified_backend(self._paths.backend)
         with closing(opened) as backend, decoding_rows(backend):
-            members = Members(backend)
+            members, lineage = Members(backend), Lineage(backend)
             members.restore()
+            lineage.restore()
             state = Description(backend.applied()[0], members.list(), members.origin)
-        state.cluster = members.cluster_id
+        state.cluster, state.lineage = members.cluster_id, lineage.summary()
         own = (each.ID for each in state.members if each.name == self._config.name)
         state.member = next(own, 0)
         return state

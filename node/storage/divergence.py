@@ -56,13 +56,14 @@ def record_lost_writes(disk: Disk, config: NodeConfig, finding: str) -> Diverged
         generation = "*"
     message = (
         f"{finding}. The cluster has lost writes, probably because a member was reset to an older"
-        f" copy of its data. {config.data_dir} is intact and may hold the only copy of them, so"
-        " this member stays down. Copy that directory to a safe place. To read the writes, start a"
+        f" copy of its data. {config.data_dir} may hold the only copy of them, so this member"
+        " stays down. Copy that directory to a safe place. To read the writes, start a"
         " separate member from `eskerctl snapshot restore"
         f" {os.path.join(backend, generation, DATA)} --skip-hash-check --data-dir NEW_DIRECTORY`,"
         " on other ports and without --initial-cluster."
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
-        " member"
+        " member. To keep its history instead, stop the others, move their directories away, and"
+        " recover from quorum loss with this member as the survivor"
     )
     record_divergence(disk, config, message)
     return Diverged(message)

@@ -595,48 +595,77 @@ def test_the_log_of_a_diverged_member_is_not_compared_with_the_survivor_s(manage
     assert [value_of(member, b"history") for member in cluster] == [b"live"] * 3
 
 
-@pytest.mark.parametrize("is_replaced", [False, True], ids=["unknown", "removed"])
-def test_the_only_copy_of_lost_writes_is_kept_although_its_id_is_no_member_s(
-    manage, is_replaced: bool
-) -> None:
-    """The others are reset to copies from before its repair, or repair its seat themselves."""
-    managed = manage(3)
-    *copied, current = cluster = managed.cluster
-    for member in copied:
+def copy_directories(*members: Member) -> None:
+    for member in members:
         member.stop()
+    for member in members:
         shutil.copytree(member.data_dir, member.directory / "copy")
-    cluster.start()
-    if not is_replaced:
-        managed.lose(current)
-    wait_whole(cluster)
-    current.client.put(b"history", b"real")
-    cluster.wait_same_history()
-    for member in cluster:
-        member.stop()
-    for member in copied:
+
+
+def go_on_from_copies(*members: Member) -> None:
+    """Reset the members, and make their log longer than the one that they have lost."""
+    for member in members:
         member.wipe()
         (member.directory / "copy").rename(member.data_dir)
         member.start()
-    copied[0].wait_healthy()
-    for _ in range(100):  # Their log becomes the longer one.
-        copied[0].client.put(b"history", b"reset")
-    if is_replaced:
-        volume = current.data_dir.rename(current.directory / "volume")
-        wait_whole(cluster.start())
-        current.stop()
-        current.wipe()
-        volume.rename(current.data_dir)
+    members[0].wait_healthy()
+    for _ in range(100):
+        members[0].client.put(b"history", b"reset")
 
-    current.allowed_exits.add(1)
-    current.start()
-    assert current.wait_exit() == 1
-    assert "The cluster has lost writes" in (current.data_dir / "member/DIVERGED").read_text()
-    assert not list(current.data_dir.glob("member/*.damaged-*"))
+
+def assert_keeps_lost_writes(member: Member) -> None:
+    member.allowed_exits.add(1)
+    member.start()
+    assert member.wait_exit() == 1
+    assert "The cluster has lost writes" in (member.data_dir / "member/DIVERGED").read_text()
+    assert not list(member.data_dir.glob("member/*.damaged-*"))
+
+
+def test_lost_writes_are_kept_by_a_member_that_the_copies_do_not_know(manage) -> None:
+    """Ends with the steps for keeping its history in docs/restore.md."""
+    managed = manage(3)
+    *copied, current = cluster = managed.cluster
+    copy_directories(*copied)
+    cluster.start()
+    managed.lose(current)
+    wait_whole(cluster)
+    current.client.put(b"history", b"real")
+    for member in cluster:
+        member.stop()
+    go_on_from_copies(*copied)
+    assert_keeps_lost_writes(current)
+
     managed.lose(*copied)
     managed.specify(survivor=current.name)
     current.start()
     wait_recovered(cluster, "survivor: n3")
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
+
+
+@pytest.mark.parametrize("kept_in", ["database", "WAL"])
+def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
+    manage, kept_in: str
+) -> None:
+    cluster = manage(3).cluster
+    *copied, current = cluster
+    copy_directories(*cluster)
+    cluster.start()
+    for _ in range(2):  # The WAL records a commit along with the next entry.
+        current.client.put(b"history", b"real")
+    for member in cluster:
+        member.stop()
+    volume = current.data_dir.rename(current.directory / "volume")
+    if kept_in == "database":
+        shutil.rmtree(volume / "member/wal")
+    else:
+        shutil.rmtree(volume / "member/backend")
+        (current.directory / "copy/member/backend").rename(volume / "member/backend")
+    go_on_from_copies(*copied)
+    wait_whole(cluster.start())
+    current.stop()
+    current.wipe()
+    volume.rename(current.data_dir)
+    assert_keeps_lost_writes(current)
 
 
 @pytest.mark.parametrize("down", [1, 2])
