@@ -237,7 +237,8 @@ class _Lifecycle:
                 decision = heed_pod(self._source.voters_file.voters.fence, found, heard, decision)
             for voters in self._source.known_voters():
                 decision = heed_voters(voters, found, heard, decision)
-            decision = heed_progress(self._source.voters, found, heard, decision)
+            for voters in (self._source.voters, self._source.voters_file.voters):
+                decision = heed_progress(voters, found, heard, decision)
         self._survey.announce(found, decision)
         return decision
 

@@ -192,10 +192,10 @@ _ADVICE = {
         "the larger cluster",
     ),
     Reason.BEHIND: Advice(
-        "{data_dir} lacks writes that the cluster has committed, according to the ConfigMap"
-        " {fence}. Start the other members, and it catches up. If no leader is elected even then,"
-        " the volumes are old copies: put the current ones back. Only to go back to the copies, and"
-        " give up all later writes, {force}",
+        "{data_dir} lacks writes that the cluster has committed. Start the other members, and it"
+        " catches up. If no leader is elected even then, the volumes are old copies: put the"
+        " current ones back. To serve the copies instead, and give up all later writes, see that no"
+        " running member has such writes. Then, of those with a copy, {force}",
         "more recent data",
     ),
     Reason.RECOVERING: Advice(

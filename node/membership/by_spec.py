@@ -180,16 +180,21 @@ def heed_progress(
     committed, so every rightful candidate has it. An only voter would elect itself, so it waits.
     """
     files = directory.state
-    origin = files.origin or directory.logged_origin
-    is_same_log = (origin, files.fence) == (voters.origin, voters.fence)
-    is_behind = is_same_log and files.position.last < voters.progress
-    if decision.action is not Action.OPEN or not is_behind:
+    if decision.action is not Action.OPEN or not lacks_progress(directory, voters):
         return decision
     if files.voters == [files.member]:
         return Decision(Action.WAIT, Reason.BEHIND)
     if decision.reason is Reason.INTACT and not heard.has_leader(files):
         decision = decision._replace(reason=Reason.BEHIND)
     return decision._replace(floor=Position.furthest(decision.floor, Position(0, *voters.progress)))
+
+
+def lacks_progress(directory: Directory, voters: Voters) -> bool:
+    """Whether these files are of the cluster in `voters`, and their log is behind its entry."""
+    files = directory.state
+    origin = files.origin or directory.logged_origin
+    is_same_log = (origin, files.fence) == (voters.origin, voters.fence)
+    return is_same_log and files.position.last < voters.progress
 
 
 def _promoted_learner(files: Description, heard: Heard) -> Description | None:

@@ -21,7 +21,7 @@ from esker.node.api.messages import Member
 from esker.node.api.status import status_of
 from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
-from esker.node.membership.by_spec import is_outgrown
+from esker.node.membership.by_spec import is_outgrown, lacks_progress
 from esker.node.membership.facts import Directory
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.membership.spec import Spec, SpecSource, Voters, restore_request
@@ -139,12 +139,14 @@ class Scaling(Feature):
 
     async def _note_voters(self) -> None:
         """Keep the pod's file up to date. Without the API, a poll of the spec can take seconds."""
+        file = self._source.voters_file
         while True:
-            voters = self._own_voters()
+            directory, voters = self._directory(), self._own_voters()
             # An old copy that is still catching up must not erase what gives it away.
             is_old = any(map(self._is_outgrown, self._source.known_voters()))
-            if voters.origin and not is_old:
-                await self._source.voters_file.update(voters)
+            is_behind = lacks_progress(directory, file.voters) and not directory.state.has_leader
+            if voters.origin and not is_old and not is_behind:
+                await file.update(voters)
             await asyncio.sleep(STEP_SECONDS)
 
     def _own_voters(self) -> Voters:

@@ -171,6 +171,10 @@ class Voters(msgspec.Struct, frozen=True):
         """Whether anything but the log entries differs."""
         return replace(self, index=other.index, term=other.term, progress=other.progress) != other
 
+    def updated(self, latest: Voters) -> Voters:
+        """Return `latest`, but keep the earlier `index` and `term` if only the log has changed."""
+        return latest if latest.differs_from(self) else replace(self, progress=latest.progress)
+
 
 class VotersFile:
     """The voters as this pod last saw them, in the file `ESKER_VOTERS_FILE`, if that is set.
@@ -190,8 +194,9 @@ class VotersFile:
                 warnings.warn(f"ignoring {self.path} until this member has replaced it: {error}")
 
     async def update(self, voters: Voters) -> None:
-        """If only the entries have changed, the earlier ones stay."""
-        if not voters.differs_from(self.voters):
+        """Write the file if anything has changed."""
+        voters = self.voters.updated(voters)
+        if voters == self.voters:
             return
         try:
             await asyncio.to_thread(self._write, voters)
@@ -335,14 +340,10 @@ class SpecSource:
 
     async def update_voters(self, voters: Voters) -> None:
         """Like `update_roster`. If only the log has changed, just note its progress, when due."""
-        known = self.voters
-        if voters.differs_from(known):
-            self._progress_at = self._now()
-        elif self._now() >= self._progress_at + PROGRESS_SECONDS:
-            voters, self._progress_at = replace(known, progress=voters.progress), self._now()
-        else:
-            voters = known
-        await self._update("voters", msgspec.json.encode(voters).decode())
+        wanted, now = self.voters, self._now()
+        if voters.differs_from(wanted) or now >= self._progress_at + PROGRESS_SECONDS:
+            wanted, self._progress_at = wanted.updated(voters), now
+        await self._update("voters", msgspec.json.encode(wanted).decode())
 
     async def _update(self, key: str, value: str) -> None:
         fence = fence_name(self._place)

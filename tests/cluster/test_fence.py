@@ -192,6 +192,11 @@ def wait_noted(member: Member, count: int) -> None:
     )
 
 
+def has_noted_progress(member: Member) -> bool:
+    noted = json.loads(voters_file(member).read_text())["progress"][1]
+    return noted >= int(member.client.status()["raftAppliedIndex"])
+
+
 def put_back(member: Member, volume: Path) -> None:
     member.wipe()
     volume.rename(member.data_dir)
@@ -857,24 +862,34 @@ def reset_after_writes(api: Api, managed: Managed, *copied: Member) -> None:
     cluster.start()[0].client.put(b"history", b"real")
     cluster.wait_same_history()
     api.wait_progress(cluster[0])
+    wait_until("the pods have noted that too", lambda: all(map(has_noted_progress, copied)))
     kill_together(*cluster)
     for member, volume in zip(copied, volumes, strict=True):
         put_back(member, volume)
-        voters_file(member).unlink()
         member.flags["log-level"] = "debug"
 
 
-@pytest.mark.parametrize("denied", [set(), {"GET"}], ids=["API", "kubelet's copy"])
+@pytest.mark.parametrize("witness", ["API", "kubelet's copy", "pod's note"])
 def test_a_quorum_of_old_volumes_waits_for_the_current_one(
-    api: Api, managed: Managed, denied: set[str]
+    api: Api, managed: Managed, witness: str
 ) -> None:
+    """They are started twice, since their first start must not erase what gives them away."""
     *copied, _ = cluster = managed.cluster
     reset_after_writes(api, managed, *copied)
-    api.denied = denied
+    api.denied = set() if witness == "API" else {"GET"}
     for member in copied:
-        member.start(environment={"ESKER_VOTERS": api.fence_data()["voters"]} if denied else {})
-    for member in copied:
-        says(member, BELOW_FLOOR)
+        if witness != "pod's note":
+            voters_file(member).unlink()
+        if witness == "kubelet's copy":
+            member.environment["ESKER_VOTERS"] = api.fence_data()["voters"]
+    for _ in range(2):
+        for member in copied:
+            member.kill()
+        earlier = [len(member.log()) for member in copied]
+        for member in copied:
+            member.start()
+        for member, skip in zip(copied, earlier, strict=True):
+            wait_until("it cannot lead", lambda m=member, n=skip: BELOW_FLOOR in m.log()[n:])
     wait_whole(cluster.start())
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
 
