@@ -147,8 +147,9 @@ def _compare(
     count = 0
     confirmed = 0  # The cluster has shared the backup's history up to this revision.
     for pair in pairs:
+        # The backup's lease decides, so that a key counts on both sides or on neither. Besides,
         # etcd 3.7 omits the lease from a list of keys (etcd issue 22209).
-        if not pair.lease and not (pair.key in known and known[pair.key].lease):
+        if not known.get(pair.key, pair).lease:
             count += 1
         if pair.create_revision > point.revision:
             continue
@@ -165,7 +166,7 @@ def _compare(
     if before and len(missing) == len(known):
         return "it has none of the keys in the backup"
     if before - count > min(max(LOST_SHARE * before, LOST_KEYS), LOST_SHARE_ALONE * before):
-        return f"it has {count} keys without a lease, and the backup has {before}"
+        return f"it has shrunk by {before - count} keys, of the backup's {before} without a lease"
     lost = [key for key, each in missing.items() if each.modified > confirmed and not each.lease]
     if lost and restarted:
         return (

@@ -120,15 +120,20 @@ def restore_into(
             ok(*command, at="")
 
 
+def _receipt(revision: int) -> KeyValue:
+    return KeyValue(b"receipt/%d" % revision, b"", revision, revision, 1, 0)
+
+
 class ModelWriter:
     """Writes at random from a thread, across failovers, and knows the state at every revision.
 
-    Each transaction is conditional on the version of a counter, so retrying it is safe.
+    Each transaction creates a receipt, and is conditional on its absence, so retrying it is safe.
+    Receipts are never deleted, or the deletes in a backup's gap could look like a loss of data.
     `acknowledged` has the time at which each revision was confirmed.
     """
 
     def __init__(self, cluster: Cluster, seed: int, leases: list[int]) -> None:
-        self.states: dict[int, State] = {1: {}}
+        self._states: dict[int, State] = {1: {}}  # Without the receipts, to save memory.
         self.acknowledged: dict[int, float] = {}
         self.revision = 1
         self._random, self._leases = random.Random(seed), [0, 0, *leases]
@@ -147,11 +152,16 @@ class ModelWriter:
         self._thread.join()
         assert alive, "the writer has failed"
 
+    def state_at(self, revision: int) -> State:
+        receipts = {each.key: each for each in map(_receipt, range(2, revision + 1))}
+        return self._states[revision] | receipts
+
     def _run(self) -> None:
         while not self._stopping.wait(0.005):
-            state, revision = dict(self.states[self.revision]), self.revision + 1
-            guard = {"key": b64(b"count"), "target": "VERSION", "version": revision - 2}
-            operations = [self._put(state, revision, b"count")]
+            state, revision = dict(self._states[self.revision]), self.revision + 1
+            receipt = b64(_receipt(revision).key)
+            guard = {"key": receipt, "target": "VERSION", "version": 0}
+            operations: list[dict[str, Any]] = [{"request_put": {"key": receipt}}]
             for group in self._random.sample(range(8), self._random.randrange(4)):
                 prefix = b"group%d/" % group
                 if self._random.random() < 0.1:
@@ -161,7 +171,7 @@ class ModelWriter:
                 else:
                     key = prefix + b"%d" % self._random.randrange(10)
                     operations.append(self._put(state, revision, key))
-            self.states[revision] = state
+            self._states[revision] = state
             while not self._stopping.is_set():
                 try:
                     self._client.txn([guard], operations)
@@ -174,7 +184,7 @@ class ModelWriter:
 
     def _put(self, state: State, revision: int, key: bytes) -> dict[str, Any]:
         value = self._random.randbytes(self._random.choice((0, 10, 200, 5000)))
-        lease = 0 if key == b"count" else self._random.choice(self._leases)
+        lease = self._random.choice(self._leases)
         old = state.get(key, KeyValue(key, b"", revision, 0, 0, 0))
         state[key] = KeyValue(key, value, old.create_revision, revision, old.version + 1, lease)
         return {"request_put": {"key": b64(key), "value": b64(value), "lease": lease}}

@@ -119,11 +119,11 @@ def test_a_cluster_under_load_is_switched_one_by_one_and_back(
     assert hash_of(first, hashed) == etcd_hash
     assert digests(first.data_dir / "member.etcd") == files
     for revision in range(20, writer.revision, 25):
-        assert served(first.client, revision=revision) == writer.states[revision]
+        assert served(first.client, revision=revision) == writer.state_at(revision)
 
     go_back(cluster, etcd)
     client = cluster.start()[0].client
-    assert served(client, revision=writer.revision) == writer.states[writer.revision]
+    assert served(client, revision=writer.revision) == writer.state_at(writer.revision)
     assert client.call("lease/timetolive", {"ID": 7})["grantedTTL"] == "1000"
     assert identity(cluster) == before
 

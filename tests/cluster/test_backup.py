@@ -123,7 +123,7 @@ def test_restores_equal_a_model_after_faults(
     ]
     for point in chance.sample(points, min(100, len(points))):
         write_snapshot(catalog, point, str(file), bump=0)
-        assert keys_in(file) == writer.states[point.revision], point
+        assert keys_in(file) == writer.state_at(point.revision), point
     file.unlink()
 
     facts = json.loads(ok("backup", "restore", steady.destination, str(file), "-w", "json", at=""))
@@ -134,7 +134,7 @@ def test_restores_equal_a_model_after_faults(
         restore_into(restored, file, target.etcdutl)
         client = restored.start()[0].client
         assert client.revision() == facts["revision"]
-        assert served(client) == writer.states[facts["revision"]]
+        assert served(client) == writer.state_at(facts["revision"])
         assert client.call("lease/timetolive", {"ID": 8})["grantedTTL"] == "1008"
 
 
@@ -423,6 +423,30 @@ def test_a_compacted_delete_is_no_alarm(
         backup.start()
         backup.wait_for(client.put(b"b", b""))
     assert len(Catalog.read(backup.destination).epochs) == 1
+
+
+@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@pytest.mark.parametrize(("remaining", "epochs"), [(9, 1), (1, 2)])
+def test_keys_that_get_a_lease_in_a_gap_are_not_lost(
+    new_servers: NewServers, tmp_path: Path, server: Programs, remaining: int, epochs: int
+) -> None:
+    cluster = new_servers(server, 1).start()
+    client, keys = cluster[0].client, [b"%d" % number for number in range(9)]
+    client.call("lease/grant", {"ID": 5, "TTL": 777})
+    for key in keys:
+        client.put(key, b"")
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(client.put(b"lasting", b""))
+        backup.kill()
+        for key in keys[:remaining]:
+            client.put(key, b"", lease=5)
+        for key in keys[remaining:]:
+            client.delete(key)
+        client.compact(revision := client.revision())
+        backup.start()
+        backup.wait_for(revision)
+    assert len(Catalog.read(backup.destination).epochs) == epochs
+    assert ("shrunk by 8 keys" in backup.log()) == (epochs == 2)
 
 
 def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_path: Path) -> None:
