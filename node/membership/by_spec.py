@@ -159,14 +159,13 @@ def heed_voters(voters: Voters, directory: Directory, heard: Heard, decision: De
     if decision.action is not Action.OPEN or not is_outgrown(directory, voters):
         return decision
     files, floor = directory.state, Position(last_term=voters.term, last_index=voters.index)
-    origin = files.origin or directory.logged_origin
-    is_behind = origin == voters.origin and files.position.last < floor.last
+    is_behind = directory.origin == voters.origin and files.position.last < floor.last
     # Any member may miss one promotion, and the cluster may need its vote.
     is_needed = is_behind and len(files.voters) >= voters.count - 1
     if len(files.voters) == 1 or not (is_needed or heard.has_leader(files)):
         return Decision(Action.WAIT, Reason.OUTGROWN)
     peers = (report.state for report in heard.reports if files.is_same_cluster(report.state))
-    if voters.origin not in (origin, *(state.origin for state in peers)):
+    if voters.origin not in (directory.origin, *(state.origin for state in peers)):
         return decision  # The entry is in the log of another cluster.
     return Decision(Action.OPEN, Reason.OUTGROWN, floor=floor)
 
@@ -192,8 +191,7 @@ def heed_progress(
 def lacks_progress(directory: Directory, voters: Voters) -> bool:
     """Whether these files are of the cluster in `voters`, and their log is behind its entry."""
     files = directory.state
-    origin = files.origin or directory.logged_origin
-    is_same_log = (origin, files.fence) == (voters.origin, voters.fence)
+    is_same_log = (directory.origin, files.fence) == (voters.origin, voters.fence)
     return is_same_log and files.position.last < voters.progress
 
 
@@ -219,7 +217,7 @@ def is_outgrown(directory: Directory, voters: Voters) -> bool:
     has_fewer = len(files.voters) < voters.count or len(files.members) < voters.members
     if not has_fewer or files.member not in files.voters or files.fence != voters.fence:
         return False
-    if (files.origin or directory.logged_origin) != voters.origin:
+    if directory.origin != voters.origin:
         return True
     if files.index < voters.index:
         return files.position.last_index < voters.index  # The log may be ahead of the database.

@@ -111,6 +111,11 @@ class Directory(NamedTuple):
     logged_origin: int = 0
 
     @property
+    def origin(self) -> int:
+        """The database's origin, or else the WAL's. 0 if neither has one."""
+        return self.state.origin or self.logged_origin
+
+    @property
     def is_empty(self) -> bool:
         return self.condition in (Condition.EMPTY, Condition.EMPTIED)
 

@@ -568,9 +568,7 @@ def test_an_unrelated_history_can_be_kept_after_a_restore(manage) -> None:
 def test_the_log_of_a_diverged_member_is_not_compared_with_the_survivor_s(manage) -> None:
     managed = manage(3)
     survivor, lost, diverged = cluster = managed.cluster
-    for member in (survivor, lost):
-        member.stop()
-        shutil.copytree(member.data_dir, member.directory / "copy")
+    copy_directories(survivor, lost)
     cluster.start()
     survivor.client.put(b"history", b"abandoned")
     cluster.wait_same_history()
