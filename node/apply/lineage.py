@@ -17,7 +17,7 @@ mark. Marks may be missing because they are old, or because an earlier version a
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import pairwise
 
 import msgspec
@@ -27,6 +27,7 @@ from esker.node.api.log_messages import LeaseCheckpointRequest
 from esker.node.apply.requests import CLUSTER as INTERNAL
 from esker.node.apply.requests import encode
 from esker.node.apply.schema import CLUSTER, LINEAGE
+from esker.raft.core.types import Entry, Snapshot
 
 MARKS_MAX = 256
 """The number of terms to remember. Their marks take about 6 kB of each handshake's 64 KiB."""
@@ -54,6 +55,18 @@ class Summary(msgspec.Struct, frozen=True):
         for mark in self.marks:
             found += [(mark.index - 1, mark.previous_term), (mark.index, mark.term)]
         return found
+
+    def with_log(self, marker: Snapshot, committed: Iterable[Entry]) -> Summary:
+        """Add what the WAL has beyond this: a snapshot marker, and the entries that follow it.
+
+        After a crash, the database may lack acknowledged writes.
+        """
+        index, term, marks = marker.index, marker.term, list(self.marks)
+        for entry in committed:
+            if entry.index > self.index and entry.term != term:
+                marks.append(Mark(entry.index, entry.term, term, digest_of(entry.data)))
+            index, term = entry.index, entry.term
+        return Summary(index, term, tuple(marks[-MARKS_MAX:])) if index > self.index else self
 
 
 def conflict(one: Summary, other: Summary) -> int:

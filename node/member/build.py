@@ -17,7 +17,7 @@ import msgspec
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.apply.applier import restored_applier
-from esker.node.apply.lineage import Summary, first_entry
+from esker.node.apply.lineage import first_entry
 from esker.node.apply.members import new_origin
 from esker.node.apply.schema import TABLES
 from esker.node.config.settings import NodeConfig
@@ -154,9 +154,9 @@ class Builder:
         opened, replica, logged_origin = loaded
         position = (driver or opened.wal_state).position()
         state = self.with_records(description_of(replica, opened.identity, self.process, position))
-        if not driver and (last := opened.wal_state.last_committed()).index > state.lineage.index:
-            # After a crash, the database may lack acknowledged writes.
-            state.lineage = Summary(last.index, last.term, state.lineage.marks)
+        if not driver:
+            wal = opened.wal_state
+            state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         if self._source and (spec := self._source.current):
             state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
         removed = replica.applier.members.removed()
@@ -266,7 +266,7 @@ class Builder:
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Diverged):
-            error = record_lost_writes(self._seams.disk, self._config, str(error))
+            error = record_lost_writes(self._seams.disk, self._config, str(error), is_intact=True)
         self._shutdown.fail(error)
 
     def _open_backend(self, path: str) -> LmdbBackend:

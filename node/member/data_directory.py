@@ -256,8 +256,10 @@ class DataDirectory:
         with suppress(CorruptionError):
             state = await self._read_database()
         with suppress(CorruptWal, FileNotFoundError):
-            identity = MemberIdentity.unpack(replay_directory(disk, path).state(path).metadata)
+            wal = replay_directory(disk, path).state(path)
+            identity = MemberIdentity.unpack(wal.metadata)
             state.cluster, state.member = identity.cluster_id, identity.member_id
+            state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         return state
 
     # -- while the member waits

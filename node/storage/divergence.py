@@ -47,7 +47,9 @@ def forget_divergence(disk: Disk, config: NodeConfig) -> None:
     remove_note(disk, Directories.of(config).divergence_marker)
 
 
-def record_lost_writes(disk: Disk, config: NodeConfig, finding: str) -> Diverged:
+def record_lost_writes(
+    disk: Disk, config: NodeConfig, finding: str, *, is_intact: bool
+) -> Diverged:
     """Record that the cluster lacks writes that this member has. Return the error, with advice."""
     backend = Directories.of(config).backend
     try:
@@ -62,8 +64,14 @@ def record_lost_writes(disk: Disk, config: NodeConfig, finding: str) -> Diverged
         f" {os.path.join(backend, generation, DATA)} --skip-hash-check --data-dir NEW_DIRECTORY`,"
         " on other ports and without --initial-cluster."
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
-        " member. To keep its history instead, stop the others, move their directories away, and"
-        " recover from quorum loss with this member as the survivor"
+        " member."
     )
+    if is_intact:
+        message += (
+            " To keep its history instead, stop the others, move their directories away, and"
+            " recover from quorum loss with this member as the survivor"
+        )
+    else:
+        message += " Its files are damaged, so it cannot be a survivor: keep the others' data"
     record_divergence(disk, config, message)
     return Diverged(message)

@@ -57,12 +57,9 @@ class WalState(NamedTuple):
         last = self.entries[-1] if self.entries else self.snapshot
         return Position(self.hard_state.term, last.term, last.index)
 
-    def last_committed(self) -> Entry | Snapshot:
-        """The last entry that is known to be committed, or the marker if there is none."""
-        committed = (
-            each for each in reversed(self.entries) if each.index <= self.hard_state.commit
-        )
-        return next(committed, self.snapshot)
+    def committed(self) -> list[Entry]:
+        """The entries that are known to be committed."""
+        return [entry for entry in self.entries if entry.index <= self.hard_state.commit]
 
 
 class Segment(NamedTuple):

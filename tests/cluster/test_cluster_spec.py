@@ -593,9 +593,16 @@ def test_the_log_of_a_diverged_member_is_not_compared_with_the_survivor_s(manage
     assert [value_of(member, b"history") for member in cluster] == [b"live"] * 3
 
 
-def copy_directories(*members: Member) -> None:
+def kill_together(*members: Member) -> None:
+    """Leave no time for an election, so that their logs stay equal."""
     for member in members:
-        member.stop()
+        member.pause()
+    for member in members:
+        member.kill()
+
+
+def copy_directories(*members: Member) -> None:
+    kill_together(*members)
     for member in members:
         shutil.copytree(member.data_dir, member.directory / "copy")
 
@@ -611,11 +618,13 @@ def go_on_from_copies(*members: Member) -> None:
         members[0].client.put(b"history", b"reset")
 
 
-def assert_keeps_lost_writes(member: Member) -> None:
+def assert_keeps_lost_writes(member: Member, *, can_survive: bool = True) -> None:
     member.allowed_exits.add(1)
     member.start()
     assert member.wait_exit() == 1
-    assert "The cluster has lost writes" in (member.data_dir / "member/DIVERGED").read_text()
+    advice = (member.data_dir / "member/DIVERGED").read_text()
+    assert "The cluster has lost writes" in advice
+    assert ("with this member as the survivor" in advice) == can_survive
     assert not list(member.data_dir.glob("member/*.damaged-*"))
 
 
@@ -644,14 +653,15 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_do_not_know(manage) ->
 def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     manage, kept_in: str
 ) -> None:
+    """Both histories usually end in the same term, so only its first entry tells them apart."""
     cluster = manage(3).cluster
     *copied, current = cluster
     copy_directories(*cluster)
     cluster.start()
     for _ in range(2):  # The WAL records a commit along with the next entry.
         current.client.put(b"history", b"real")
-    for member in cluster:
-        member.stop()
+    kill_together(*copied)
+    current.stop()
     volume = current.data_dir.rename(current.directory / "volume")
     if kept_in == "database":
         shutil.rmtree(volume / "member/wal")
@@ -663,7 +673,7 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     current.stop()
     current.wipe()
     volume.rename(current.data_dir)
-    assert_keeps_lost_writes(current)
+    assert_keeps_lost_writes(current, can_survive=kept_in == "WAL")
 
 
 @pytest.mark.parametrize("down", [1, 2])

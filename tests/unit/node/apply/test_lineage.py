@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.node.apply.lineage import MARKS_MAX, Lineage, Summary, conflict
+from esker.raft.core.types import Entry, Snapshot
 from tests.memory_backend import MemoryBackend
 
 Log = list[tuple[int, bytes]]
@@ -51,6 +52,20 @@ def test_missing_marks_are_no_conflict(shared: Log, more: Log, a: set[int], b: s
     longer = without(a, summary_of(log_of(shared + more)))
     assert not conflict(longer, without(b, summary_of(log_of(shared))))
     assert not conflict(longer, Summary())
+
+
+@given(STEPS, st.data())
+def test_the_wal_adds_what_the_database_lacks(steps: Log, data: st.DataObject) -> None:
+    """The database may even end before the marker. The marks in between are then missing."""
+    log = log_of(steps)
+    applied, marker = (data.draw(st.integers(1, len(log))) for _ in range(2))
+    entries = [Entry(term, index, data=leader) for index, (term, leader) in enumerate(log, 1)]
+    found = summary_of(log[:applied]).with_log(
+        Snapshot(marker, log[marker - 1][0]), entries[marker:]
+    )
+    whole = summary_of(log)
+    marks = tuple(mark for mark in whole.marks if not applied < mark.index <= marker)
+    assert found == Summary(whole.index, whole.term, marks)
 
 
 def test_only_the_latest_marks_are_kept() -> None:
