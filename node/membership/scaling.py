@@ -27,6 +27,7 @@ from esker.node.membership.reconfigure import MemberChanges
 from esker.node.membership.spec import Spec, SpecSource, Voters, restore_request
 from esker.node.membership.survey import ask
 from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.feature import Feature
 from esker.raft.net.discovery import Discovery
 from esker.raft.net.throttle import ThrottledWarnings
@@ -141,13 +142,24 @@ class Scaling(Feature):
         """Keep the pod's file up to date. Without the API, a poll of the spec can take seconds."""
         file = self._source.voters_file
         while True:
-            directory, voters = self._directory(), self._own_voters()
-            # An old copy that is still catching up must not erase what gives it away.
-            is_old = any(map(self._is_outgrown, self._source.known_voters()))
-            is_behind = lacks_progress(directory, file.voters) and not directory.state.has_leader
-            if voters.origin and not is_old and not is_behind:
-                await file.update(voters)
+            noted = file.voters
+            if await self._may_replace(noted):
+                await file.update(self._own_voters())
+            if file.voters != noted and lacks_progress(self._directory(), noted):
+                # The old note is still this member's floor, and would hold up the next election.
+                self._restart("the cluster has gone on without writes that this pod has seen")
             await asyncio.sleep(STEP_SECONDS)
+
+    async def _may_replace(self, noted: Voters) -> bool:
+        """An old copy must not erase what gives it away before it has caught up with a quorum."""
+        if lacks_progress(self._directory(), noted):
+            try:
+                await wait_for_result(self._consensus.linearizable)
+            except errors.ApplyError as error:
+                log.debug("keeping the pod's note", extra={"error": status_of(error).text})
+                return False
+        is_old = any(map(self._is_outgrown, self._source.known_voters()))
+        return bool(self._members.origin) and not is_old
 
     def _own_voters(self) -> Voters:
         return Voters.of(self._directory().state, removed=len(self._members.removed()))

@@ -10,6 +10,7 @@ import os
 import shutil
 import ssl
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -22,6 +23,7 @@ import pytest
 import yaml
 
 from esker.node.config.load import load
+from esker.node.membership.scaling import STEP_SECONDS
 from esker.node.membership.spec import SpecSource, Voters
 from esker.node.net import kubernetes
 from esker.node.runtime.failpoint import EXIT_CODE
@@ -30,7 +32,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.operating import restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
-from tests.cluster.test_cluster_spec import Managed, value_of, wait_recovered
+from tests.cluster.test_cluster_spec import Managed, kill_together, value_of, wait_recovered
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -200,14 +202,6 @@ def has_noted_progress(member: Member) -> bool:
 def put_back(member: Member, volume: Path) -> None:
     member.wipe()
     volume.rename(member.data_dir)
-
-
-def kill_together(*members: Member) -> None:
-    """Leave no time for an election, so that their logs stay equal."""
-    for member in members:
-        member.pause()
-    for member in members:
-        member.kill()
 
 
 def assert_fenced(*members: Member) -> None:
@@ -851,7 +845,7 @@ def test_volumes_that_lack_one_promotion_need_a_survivor(api: Api, managed: Mana
     assert [value_of(member, b"history") for member in managed.cluster] == [b"copied"] * 3
 
 
-def reset_after_writes(api: Api, managed: Managed, *copied: Member) -> None:
+def reset_after_writes(api: Api, managed: Managed, *copied: Member, writes: int = 1) -> None:
     """Kill all members, and give these their volumes from before `history` became `real`."""
     cluster = managed.cluster
     cluster[0].client.put(b"history", b"copied")
@@ -859,7 +853,9 @@ def reset_after_writes(api: Api, managed: Managed, *copied: Member) -> None:
     api.wait_voters(len(cluster.members))
     kill_together(*cluster)
     volumes = [shutil.copytree(each.data_dir, each.directory / "volume") for each in copied]
-    cluster.start()[0].client.put(b"history", b"real")
+    cluster.start()
+    for _ in range(writes):
+        cluster[0].client.put(b"history", b"real")
     cluster.wait_same_history()
     api.wait_progress(cluster[0])
     wait_until("the pods have noted that too", lambda: all(map(has_noted_progress, copied)))
@@ -867,6 +863,16 @@ def reset_after_writes(api: Api, managed: Managed, *copied: Member) -> None:
     for member, volume in zip(copied, volumes, strict=True):
         put_back(member, volume)
         member.flags["log-level"] = "debug"
+
+
+def restart_below_floor(*members: Member) -> None:
+    for member in members:
+        member.kill()
+    earlier = [len(member.log()) for member in members]
+    for member in members:
+        member.start()
+    for member, skip in zip(members, earlier, strict=True):
+        wait_until("it cannot lead", lambda m=member, n=skip: BELOW_FLOOR in m.log()[n:])
 
 
 @pytest.mark.parametrize("witness", ["API", "kubelet's copy", "pod's note"])
@@ -883,15 +889,44 @@ def test_a_quorum_of_old_volumes_waits_for_the_current_one(
         if witness == "kubelet's copy":
             member.environment["ESKER_VOTERS"] = api.fence_data()["voters"]
     for _ in range(2):
-        for member in copied:
-            member.kill()
-        earlier = [len(member.log()) for member in copied]
-        for member in copied:
-            member.start()
-        for member, skip in zip(copied, earlier, strict=True):
-            wait_until("it cannot lead", lambda m=member, n=skip: BELOW_FLOOR in m.log()[n:])
+        restart_below_floor(*copied)
     wait_whole(cluster.start())
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
+
+
+def test_a_leader_that_fails_before_the_copies_catch_up_leaves_their_notes(
+    api: Api, new_cluster: NewCluster
+) -> None:
+    managed = Managed(
+        as_pods(api, new_cluster(3, snapshot_count=10, snapshot_catchup_entries=2)), 3
+    )
+    *copied, current = managed.cluster
+    reset_after_writes(api, managed, *copied, writes=60)
+    api.denied = {"GET"}
+    restart_below_floor(*copied)
+    current.start(failpoints="snapshot.before_copy=sleep(60000)")
+    wait_until(
+        "a leader", lambda: all(int(each.client.status().get("leader", 0)) for each in copied)
+    )
+    time.sleep(4 * STEP_SECONDS)
+    current.kill()
+    restart_below_floor(*copied)
+
+
+def test_a_note_that_the_cluster_has_abandoned_does_not_block_a_failover(
+    api: Api, managed: Managed
+) -> None:
+    """All volumes are rolled back, the fence is deleted, and only one pod is not replaced."""
+    old_pod, *new_pods = cluster = managed.cluster
+    reset_after_writes(api, managed, *cluster, writes=60)
+    api.fence = None
+    for member in new_pods:
+        voters_file(member).unlink()
+    cluster.start()
+    says(old_pod, "the cluster has gone on without writes that this pod has seen")
+    wait_whole(cluster)
+    cluster.wait_leader().kill()
+    old_pod.wait_healthy()
 
 
 @pytest.mark.parametrize("size", [1, 3])
