@@ -152,7 +152,7 @@ class Scaling(Feature):
 
     async def _may_replace(self, noted: Voters) -> bool:
         """An old copy must not erase what gives it away before it has caught up with a quorum."""
-        if lacks_progress(self._directory(), noted):
+        if self._own_voters().is_behind(noted):
             try:
                 await wait_for_result(self._consensus.linearizable)
             except errors.ApplyError as error:

@@ -171,6 +171,11 @@ class Voters(msgspec.Struct, frozen=True):
         """Whether anything but the log entries differs."""
         return replace(self, index=other.index, term=other.term, progress=other.progress) != other
 
+    def is_behind(self, other: Voters) -> bool:
+        """Whether both are about the same log, and this has the earlier `progress`."""
+        is_same_log = (self.origin, self.fence) == (other.origin, other.fence)
+        return is_same_log and self.progress < other.progress
+
     def updated(self, latest: Voters) -> Voters:
         """Return `latest`, but keep the earlier `index` and `term` if only the log has changed."""
         return latest if latest.differs_from(self) else replace(self, progress=latest.progress)
