@@ -123,7 +123,11 @@ class Directory(NamedTuple):
     def can_be_forced(self) -> bool:
         """Whether it has a member's data, which could become a cluster of its own."""
         is_intact = self.condition in (Condition.INTACT, Condition.RESTORED, Condition.SUSPECT)
-        return is_intact and any(self.state.member == each.ID for each in self.state.members)
+        return is_intact and self.lists_itself
+
+    @property
+    def lists_itself(self) -> bool:
+        return any(self.state.member == each.ID for each in self.state.members)
 
     @property
     def is_unidentified(self) -> bool:

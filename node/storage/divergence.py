@@ -48,9 +48,12 @@ def forget_divergence(disk: Disk, config: NodeConfig) -> None:
 
 
 def record_lost_writes(
-    disk: Disk, config: NodeConfig, finding: str, *, is_intact: bool
+    disk: Disk, config: NodeConfig, finding: str, *, can_survive: bool
 ) -> Diverged:
-    """Record that the cluster lacks writes that this member has. Return the error, with advice."""
+    """Record that the cluster lacks writes that this member has. Return the error, with advice.
+
+    `can_survive`: its files could be forced into a cluster of their own.
+    """
     backend = Directories.of(config).backend
     try:
         generation = disk.read(os.path.join(backend, "CURRENT")).decode(errors="replace").strip()
@@ -66,12 +69,12 @@ def record_lost_writes(
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
         " member."
     )
-    if is_intact:
+    if can_survive:
         message += (
             " To keep its history instead, stop the others, move their directories away, and"
             " recover from quorum loss with this member as the survivor"
         )
     else:
-        message += " Its files are damaged, so it cannot be a survivor: keep the others' data"
+        message += " It cannot be the survivor of a recovery, so keep the others' data"
     record_divergence(disk, config, message)
     return Diverged(message)

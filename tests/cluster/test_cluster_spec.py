@@ -618,9 +618,13 @@ def go_on_from_copies(*members: Member) -> None:
         members[0].client.put(b"history", b"reset")
 
 
+def wait_running(member: Member) -> None:
+    """Wait until it has opened its files. It need not have a leader."""
+    wait_until(f"{member.name} runs Raft", lambda: int(member.client.status()["raftTerm"]))
+
+
 def assert_keeps_lost_writes(member: Member, *, can_survive: bool = True) -> None:
     member.allowed_exits.add(1)
-    member.start()
     assert member.wait_exit() == 1
     advice = (member.data_dir / "member/DIVERGED").read_text()
     assert "The cluster has lost writes" in advice
@@ -640,6 +644,7 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_do_not_know(manage) ->
     for member in cluster:
         member.stop()
     go_on_from_copies(*copied)
+    current.start()
     assert_keeps_lost_writes(current)
 
     managed.lose(*copied)
@@ -649,9 +654,11 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_do_not_know(manage) ->
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
 
 
-@pytest.mark.parametrize("kept_in", ["database", "WAL"])
+@pytest.mark.parametrize(
+    ("kept_in", "starts_first"), [("database", False), ("WAL", False), ("both", True)]
+)
 def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
-    manage, kept_in: str
+    manage, kept_in: str, starts_first: bool
 ) -> None:
     """Both histories usually end in the same term, so only its first entry tells them apart."""
     cluster = manage(3).cluster
@@ -665,7 +672,7 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     volume = current.data_dir.rename(current.directory / "volume")
     if kept_in == "database":
         shutil.rmtree(volume / "member/wal")
-    else:
+    elif kept_in == "WAL":
         shutil.rmtree(volume / "member/backend")
         (current.directory / "copy/member/backend").rename(volume / "member/backend")
     go_on_from_copies(*copied)
@@ -673,7 +680,13 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     current.stop()
     current.wipe()
     volume.rename(current.data_dir)
-    assert_keeps_lost_writes(current, can_survive=kept_in == "WAL")
+    if starts_first:
+        kill_together(*copied)
+        current.start()
+        wait_running(current)
+    for member in copied if starts_first else [current]:
+        member.start()
+    assert_keeps_lost_writes(current, can_survive=kept_in != "database")
 
 
 @pytest.mark.parametrize("down", [1, 2])

@@ -28,11 +28,18 @@ from esker.node.membership.spec import SpecSource, Voters
 from esker.node.net import kubernetes
 from esker.node.runtime.failpoint import EXIT_CODE
 from tests.cluster.certificates import Authority
+from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.operating import restore, save, says, wait_whole
 from tests.cluster.storage_faults import write
-from tests.cluster.test_cluster_spec import Managed, kill_together, value_of, wait_recovered
+from tests.cluster.test_cluster_spec import (
+    Managed,
+    kill_together,
+    value_of,
+    wait_recovered,
+    wait_running,
+)
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -197,6 +204,11 @@ def wait_noted(member: Member, count: int) -> None:
 def has_noted_progress(member: Member) -> bool:
     noted = json.loads(voters_file(member).read_text())["progress"][1]
     return noted >= int(member.client.status()["raftAppliedIndex"])
+
+
+def note_progress(member: Member, *, term: int, index: int) -> None:
+    noted = json.loads(voters_file(member).read_text())
+    voters_file(member).write_text(json.dumps(noted | {"progress": [term, index]}))
 
 
 def put_back(member: Member, volume: Path) -> None:
@@ -913,12 +925,30 @@ def test_a_leader_that_fails_before_the_copies_catch_up_leaves_their_notes(
     restart_below_floor(*copied)
 
 
+def test_a_note_stays_if_a_crash_has_lost_the_commit_of_its_entry(managed: Managed) -> None:
+    leader = managed.cluster.wait_leader()
+    wait_noted(leader, 3)
+    for member in managed.cluster.followers():
+        member.pause()
+    status = leader.client.status()
+    with pytest.raises((*NO_RESPONSE, ApiError)):
+        leader.connect(1).put(b"in the log", b"")
+    kill_together(*managed.cluster)
+    note_progress(leader, term=int(status["raftTerm"]), index=int(status["raftAppliedIndex"]) + 1)
+    noted = voters_file(leader).read_text()
+    leader.start()
+    wait_running(leader)
+    time.sleep(4 * STEP_SECONDS)
+    assert json.loads(voters_file(leader).read_text()) == json.loads(noted)
+
+
 def test_a_note_that_the_cluster_has_abandoned_does_not_block_a_failover(
     api: Api, managed: Managed
 ) -> None:
     """All volumes are rolled back, the fence is deleted, and only one pod is not replaced."""
     old_pod, *new_pods = cluster = managed.cluster
-    reset_after_writes(api, managed, *cluster, writes=60)
+    reset_after_writes(api, managed, *cluster)
+    note_progress(old_pod, term=100, index=1000)  # The copies' own elections do not get that far.
     api.fence = None
     for member in new_pods:
         voters_file(member).unlink()

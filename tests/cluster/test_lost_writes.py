@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import Cluster
+from tests.cluster.conftest import NewCluster
+from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.operating import all_vote
 
 
 @pytest.mark.gate
@@ -61,3 +63,25 @@ def test_the_member_with_the_lost_writes_stops_and_keeps_them(
     found = a.client.get(b"balance")
     assert found is not None
     assert found.value == b"1003"
+
+
+def test_the_wal_of_an_earlier_cluster_has_no_lost_writes(new_cluster: NewCluster) -> None:
+    """It has the same IDs, and is longer than the current log, which has a later term."""
+    cluster = new_cluster(3, snapshot_count=10).start()
+    member = cluster[2]
+    for _ in range(100):
+        member.client.put(b"cluster", b"earlier")
+    for each in cluster:
+        each.kill()
+    stale = (member.data_dir / "member/wal").rename(member.directory / "wal")
+    for each in cluster:
+        each.wipe()
+    for _ in range(3):
+        cluster.start()[0].client.put(b"cluster", b"current")
+        for each in cluster:
+            each.stop()
+    shutil.rmtree(member.data_dir / "member/wal")
+    stale.rename(member.data_dir / "member/wal")
+    cluster.start()
+    wait_until("all vote", lambda: all_vote(cluster), 60)
+    assert list(member.data_dir.glob("member/wal.damaged-*"))
