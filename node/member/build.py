@@ -266,7 +266,9 @@ class Builder:
 
     def _fail(self, error: BaseException) -> None:
         if isinstance(error, Diverged):
-            error = record_lost_writes(self._seams.disk, self._config, str(error), can_survive=True)
+            error = record_lost_writes(
+                self._seams.disk, self._config, str(error), has_database=True, can_survive=True
+            )
         self._shutdown.fail(error)
 
     def _open_backend(self, path: str) -> LmdbBackend:

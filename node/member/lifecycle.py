@@ -402,8 +402,13 @@ class _Lifecycle:
         if decision.reason is Reason.CONFLICT:
             # A member that was only told of its removal can be forced at its next start.
             can_survive = directory.condition is not Condition.DAMAGED and directory.lists_itself
-            disk, config = self._seams.disk, self._config
-            return record_lost_writes(disk, config, advice.text, can_survive=can_survive)
+            return record_lost_writes(
+                self._seams.disk,
+                self._config,
+                advice.text,
+                has_database=bool(directory.state.index),
+                can_survive=can_survive,
+            )
         if not self._config.force_new_cluster:  # With the flag, it exits before it forces anything.
             self._keep_down(decision, advice.text)
         return BootstrapError(advice.text + await asyncio.to_thread(self._salvage, advice))

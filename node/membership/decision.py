@@ -166,12 +166,13 @@ def keep_if_conflicting(files: Description, decision: Decision) -> Decision:
     """Exit, if `decision` would give up files with committed entries that their cluster lacks.
 
     A longer log need not contain a shorter one: the cluster may have been reset to old copies, and
-    gone on from there. Its member list then says nothing about these files.
+    gone on from there. Its member list then says nothing about these files. Files whose origin is
+    unknown, such as a WAL without a database, count as this cluster's.
     """
     if decision.action not in (Action.REPLACE, Action.JOIN) or decision.cluster is None:
         return decision
     theirs = decision.cluster.state
-    if files.origin == theirs.origin != 0 and conflict(files.lineage, theirs.lineage):
+    if files.origin in (0, theirs.origin) and conflict(files.lineage, theirs.lineage):
         return Decision(Action.EXIT, Reason.CONFLICT, decision.cluster)
     return decision
 

@@ -21,6 +21,14 @@ log = logging.getLogger("esker.bootstrap")
 GAVE_WAY = "This member has given way to another cluster."
 """Begins the message of a member whose log does not conflict with those of its own peers."""
 
+_READ_FROM_WAL = (
+    "Its database is missing or damaged, so only its WAL was compared. One from before a recovery,"
+    " or from an earlier cluster with the same IDs, can conflict too. To read the writes, use a"
+    " machine that cannot reach the cluster: copy the WAL to rescue/member/wal and your newest copy"
+    " of this member's database to rescue/member/backend, and run `esker --data-dir rescue"
+    " --force-new-cluster`."
+)
+
 
 def record_divergence(disk: Disk, config: NodeConfig, message: str) -> None:
     """Durably record the message with which every later start fails."""
@@ -48,24 +56,17 @@ def forget_divergence(disk: Disk, config: NodeConfig) -> None:
 
 
 def record_lost_writes(
-    disk: Disk, config: NodeConfig, finding: str, *, can_survive: bool
+    disk: Disk, config: NodeConfig, finding: str, *, has_database: bool, can_survive: bool
 ) -> Diverged:
     """Record that the cluster lacks writes that this member has. Return the error, with advice.
 
     `can_survive`: its files could be forced into a cluster of their own.
     """
-    backend = Directories.of(config).backend
-    try:
-        generation = disk.read(os.path.join(backend, "CURRENT")).decode(errors="replace").strip()
-    except OSError:
-        generation = "*"
+    how_to_read = _read_from_database(disk, config) if has_database else _READ_FROM_WAL
     message = (
         f"{finding}. The cluster has lost writes, probably because a member was reset to an older"
         f" copy of its data. {config.data_dir} may hold the only copy of them, so this member"
-        " stays down. Copy that directory to a safe place. To read the writes, start a"
-        " separate member from `eskerctl snapshot restore"
-        f" {os.path.join(backend, generation, DATA)} --skip-hash-check --data-dir NEW_DIRECTORY`,"
-        " on other ports and without --initial-cluster."
+        f" stays down. Copy that directory to a safe place. {how_to_read}"
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
         " member."
     )
@@ -78,3 +79,16 @@ def record_lost_writes(
         message += " It cannot be the survivor of a recovery, so keep the others' data"
     record_divergence(disk, config, message)
     return Diverged(message)
+
+
+def _read_from_database(disk: Disk, config: NodeConfig) -> str:
+    backend = Directories.of(config).backend
+    try:
+        generation = disk.read(os.path.join(backend, "CURRENT")).decode(errors="replace").strip()
+    except OSError:
+        generation = "*"
+    return (
+        "To read the writes, start a separate member from `eskerctl snapshot restore"
+        f" {os.path.join(backend, generation, DATA)} --skip-hash-check --data-dir NEW_DIRECTORY`,"
+        " on other ports and without --initial-cluster."
+    )

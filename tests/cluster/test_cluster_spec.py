@@ -689,6 +689,33 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     assert_keeps_lost_writes(current, can_survive=kept_in != "database")
 
 
+def test_lost_writes_are_kept_by_a_member_without_a_database(
+    manage, new_cluster: NewCluster
+) -> None:
+    """Ends with the steps for reading them from the WAL in docs/restore.md."""
+    cluster = manage(3).cluster
+    *copied, current = cluster
+    copy_directories(*cluster)
+    cluster.start()
+    for _ in range(2):
+        current.client.put(b"history", b"real")
+    kill_together(*copied)
+    current.stop()
+    shutil.rmtree(current.data_dir / "member/backend")
+    go_on_from_copies(*copied)
+    current.start()
+    assert_keeps_lost_writes(current, can_survive=False)
+    assert "snapshot restore" not in current.log_tail(1)
+
+    rescued = new_cluster(1)[0]
+    shutil.copytree(current.data_dir / "member/wal", rescued.data_dir / "member/wal")
+    shutil.copytree(current.directory / "copy/member/backend", rescued.data_dir / "member/backend")
+    rescued.flags["force-new-cluster"] = "true"
+    rescued.start()
+    rescued.wait_healthy()
+    assert value_of(rescued, b"history") == b"real"
+
+
 @pytest.mark.parametrize("down", [1, 2])
 def test_members_that_stay_down_count_in_the_choice_of_a_survivor(manage, down: int) -> None:
     managed = manage(3)

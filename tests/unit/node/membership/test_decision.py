@@ -594,6 +594,11 @@ def test_which_clusters_stop_for_an_unknown_member_with_etcds_files(
     [
         pytest.param(directory_of("n3", "a peer's copy"), REAL.members, id="a peer's files"),
         pytest.param(
+            Directory(Condition.DAMAGED, Description(0, [], cluster=REAL.cluster, member=N3.ID)),
+            REAL.members,
+            id="only a WAL",
+        ),
+        pytest.param(
             Directory(Condition.INTACT, replace(real_state("n3"), members=[N3])),
             REAL.members,
             id="only member",
