@@ -69,6 +69,10 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
     fill(leader.client)
     assert "rejecting writes under the prefix '/events/'" in leader.log()
     assert leader.client.metrics()['esker_prefix_quota_rejected_total{prefix="/events/"}'] == 1
+    markers = "etcd_snap_fsync_duration_seconds_count"
+    wait_until(
+        "the logs are cut", lambda: all(m.client.metrics()[markers] for m in cluster.running())
+    )
     for member in cluster.running():
         member.kill()
     cluster.start()
