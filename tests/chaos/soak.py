@@ -9,6 +9,7 @@ with the second quarter's.
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import os
 import random
@@ -143,6 +144,9 @@ def _watch(arena: Arena, load: Load, seconds: float, chance: random.Random) -> l
         operations = load.history.operations[taken:]
         taken += len(operations)
         samples.append(sample(arena, start, operations))
+        # This process also relays the peer traffic. A full collection would scan the whole history
+        # and stall every link for seconds, which causes elections.
+        gc.freeze()
         if time.monotonic() >= churn:
             churn = time.monotonic() + CHURN_SECONDS
             _churn(arena, load, chance)
