@@ -25,7 +25,7 @@ encode_message = encode_entries = encode_snapshot = _encoder.encode
 decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
 """The inverse of `encode_entries`. Raises ValueError for malformed data."""
 decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
-"""Decodes snapshot metadata: index, term, configuration. Raises ValueError for malformed data."""
+"""Decodes snapshot metadata. Raises ValueError for malformed data."""
 
 
 def decode_message(data: bytes | memoryview) -> Message:

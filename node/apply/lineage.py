@@ -12,6 +12,9 @@ leaders can even have the same term. Each leader therefore begins with an entry 
 
 Everything in a summary is a fact about a committed entry, and nothing is inferred from a missing
 mark. Marks may be missing because they are old, or because an earlier version applied the entry.
+
+The marks are stored in the database and in every snapshot marker of the WAL, so either of the two
+can be compared if the other is damaged.
 """
 
 from __future__ import annotations
@@ -59,14 +62,24 @@ class Summary(msgspec.Struct, frozen=True):
     def with_log(self, marker: Snapshot, committed: Iterable[Entry]) -> Summary:
         """Add what the WAL has beyond this: a snapshot marker, and the entries that follow it.
 
-        After a crash, the database may lack acknowledged writes.
+        After a crash, the database may lack acknowledged writes. A WAL that conflicts with this
+        summary is from another history, and adds nothing.
         """
-        index, term, marks = marker.index, marker.term, list(self.marks)
-        for entry in committed:
-            if entry.index > self.index and entry.term != term:
-                marks.append(Mark(entry.index, entry.term, term, digest_of(entry.data)))
-            index, term = entry.index, entry.term
-        return Summary(index, term, tuple(marks[-MARKS_MAX:])) if index > self.index else self
+        logged = _summary_of_wal(marker, committed)
+        if logged.index <= self.index or conflict(self, logged):
+            return self
+        marks = (*self.marks, *(mark for mark in logged.marks if mark.index > self.index))
+        return Summary(logged.index, logged.term, marks[-MARKS_MAX:])
+
+
+def _summary_of_wal(marker: Snapshot, committed: Iterable[Entry]) -> Summary:
+    index, term = marker.index, marker.term
+    marks = list(_DECODE_MARKS(marker.context)) if marker.context else []
+    for entry in committed:
+        if entry.term != term:
+            marks.append(Mark(entry.index, entry.term, term, digest_of(entry.data)))
+        index, term = entry.index, entry.term
+    return Summary(index, term, tuple(marks))
 
 
 def conflict(one: Summary, other: Summary) -> int:
@@ -120,6 +133,10 @@ class Lineage:
 
     def summary(self) -> Summary:
         return Summary(self.index, self.term, self._marks)
+
+    def encode_marks(self, index: int) -> bytes:
+        """The marks up to `index`, as the context of a snapshot at that index."""
+        return msgspec.msgpack.encode([mark for mark in self._marks if mark.index <= index])
 
 
 _DECODE_MARKS = msgspec.msgpack.Decoder(tuple[Mark, ...]).decode

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import partial
 
 from esker.mvcc.errors import CorruptionError
-from esker.node.apply.lineage import Lineage, conflict
+from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import Members, new_origin
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
@@ -259,9 +259,7 @@ class DataDirectory:
             wal = replay_directory(disk, path).state(path)
             identity = MemberIdentity.unpack(wal.metadata)
             state.cluster, state.member = identity.cluster_id, identity.member_id
-            logged = state.lineage.with_log(wal.snapshot, wal.committed())
-            if not conflict(state.lineage, logged):  # Otherwise the WAL is of another history.
-                state.lineage = logged
+            state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         return state
 
     # -- while the member waits

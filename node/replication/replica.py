@@ -221,6 +221,9 @@ class Replica(Feature):
         for request_id, data in zip(ids, entries, strict=True):
             self.proposals.hold(request_id, data)
 
+    def snapshot_context(self, index: int) -> bytes:
+        return self.applier.lineage.encode_marks(index)
+
     async def open_snapshot(self) -> SnapshotSource:
         """A copy of the database as of its last commit, for Raft to send to a lagging peer."""
         return await self._loop.run_in_executor(None, self._copy_state, self.backend)

@@ -85,11 +85,15 @@ class ConfState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Snapshot(msgspec.Struct, array_like=True, frozen=True):
-    """Metadata for the state as of the entry at `index`. The core never sees the state itself."""
+    """Metadata for the state as of the entry at `index`. The core never sees the state itself.
+
+    `context` is opaque to Raft; see `StateMachine.snapshot_context`.
+    """
 
     index: int = 0
     term: int = 0
     conf_state: ConfState = ConfState()
+    context: bytes = b""
 
 
 class ReadState(NamedTuple):

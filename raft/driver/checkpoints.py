@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import ConfState, Snapshot
 from esker.raft.driver.config import DriverConfig
@@ -44,15 +46,21 @@ class Checkpoints:
         wal: WalQueue,
         config: DriverConfig,
         applied: int,
+        *,
         now: Callable[[], float],
+        context_at: Callable[[int], bytes],
     ) -> None:
-        """`storage` starts after the latest marker, and has the configuration as of `applied`."""
+        """`storage` starts after the latest marker, and has the configuration as of `applied`.
+
+        `context_at(index)` returns the context for a marker.
+        """
         self._storage = storage
         self._wal = wal
         self._marker = storage.first_index() - 1
         self._conf_states = [(applied, storage.initial_state()[1])]
         self._config = config
         self._now = now
+        self._context_at = context_at
         self._sending: set[int] = set()
         self._paused_until = 0.0
 
@@ -105,8 +113,8 @@ class Checkpoints:
             while len(self._conf_states) > 1 and self._conf_states[1][0] <= durable_index:
                 del self._conf_states[0]
             self._marker = durable_index
-            conf_state = self._conf_states[0][1]
-            self._wal.mark(self._storage.create_snapshot(durable_index, conf_state))
+            marker = self._storage.create_snapshot(durable_index, self._conf_states[0][1])
+            self._wal.mark(msgspec.structs.replace(marker, context=self._context_at(marker.index)))
         if self._may_truncate:
             self._truncate()
 

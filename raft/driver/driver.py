@@ -84,7 +84,14 @@ class RaftDriver:
         self._runner = runner = Runner(self._process, on_fatal)
         self._node = node = RawNode(replace(config.core, applied=applied), storage, log.debug)
         self.wal = queue = WalQueue(wal, runner, state.hard_state, commit, observe_marker)
-        self._checkpoints = checkpoints = Checkpoints(storage, queue, config, applied, runner.now)
+        self._checkpoints = checkpoints = Checkpoints(
+            storage,
+            queue,
+            config,
+            applied,
+            now=runner.now,
+            context_at=state_machine.snapshot_context,
+        )
         self._applying = Applying(state_machine, applied, queue, runner.wake, self._configure)
         sender = SnapshotSender(state_machine, transport, checkpoints, node, runner)
         outbox = Outbox(node, transport, sender, runner, clients_watch)

@@ -79,5 +79,7 @@ class SnapshotSender:
             return
         index, size = source.snapshot.index, source.size
         log.info("sending a snapshot of index %d (%d bytes) to member %x", index, size, member)
-        message = msgspec.structs.replace(message, snapshot=source.snapshot)
+        context = self._machine.snapshot_context(index)
+        snapshot = msgspec.structs.replace(source.snapshot, context=context)
+        message = msgspec.structs.replace(message, snapshot=snapshot)
         self._transport.send_snapshot(message, source)

@@ -75,6 +75,13 @@ class StateMachine(Protocol):
     def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
         """These proposals did not enter the log, so they are safe to retry."""
 
+    def snapshot_context(self, index: int) -> bytes:
+        """What a WAL keeps about the entries up to the applied `index` once they are dropped.
+
+        It is stored in the snapshot's marker, here or on the receiver, so it outlives a damaged
+        state. Keep it to a few kilobytes.
+        """
+
     async def open_snapshot(self) -> SnapshotSource:
         """Open a point-in-time copy of the state at a durable index. The transport closes it.
 

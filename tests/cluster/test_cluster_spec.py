@@ -18,13 +18,15 @@ from esker.backup.catalog import Catalog
 from esker.launcher import initial_cluster
 from esker.node.membership.by_spec import SILENCE_SECONDS
 from esker.node.runtime.failpoint import EXIT_CODE
+from esker.raft.wal.disk import OsDisk
+from esker.raft.wal.replay import replay_directory
 from tests.cluster.backups import BackupProcess
 from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.operating import follow, restore, save, says, wait_whole
-from tests.cluster.storage_faults import write
+from tests.cluster.storage_faults import FAULTS, log_directory, write
 from tests.cluster.test_auth import CHEAP, become, log_in, switch_on, wait_known
 
 pytestmark = pytest.mark.timeout(240)
@@ -714,6 +716,35 @@ def test_lost_writes_are_kept_by_a_member_without_a_database(
     rescued.start()
     rescued.wait_healthy()
     assert value_of(rescued, b"history") == b"real"
+
+
+def has_marker_in_term(member: Member) -> bool:
+    marker = replay_directory(OsDisk(), str(log_directory(member))).snapshot
+    return marker.term == int(member.client.status()["raftTerm"])
+
+
+@pytest.mark.parametrize("is_received", [False, True], ids=["taken", "received"])
+def test_lost_writes_are_kept_by_a_damaged_member_with_a_later_snapshot(
+    manage, is_received: bool
+) -> None:
+    """The snapshot hides the first entry of the term, which alone tells the histories apart."""
+    cluster = manage(3, snapshot_count=10, snapshot_catchup_entries=1).cluster
+    *copied, current = cluster
+    copy_directories(*cluster)
+    for member in copied if is_received else cluster:
+        member.start()
+    copied[0].wait_healthy()
+    for _ in range(30):
+        copied[0].client.put(b"history", b"real")
+    wait_until("the logs are cut", lambda: all(map(has_marker_in_term, cluster.running())))
+    if is_received:
+        current.start()
+        says(current, "installed a snapshot")
+    kill_together(*cluster)
+    FAULTS["flipped bit in a value"](current)
+    go_on_from_copies(*copied)
+    current.start()
+    assert_keeps_lost_writes(current, can_survive=False)
 
 
 @pytest.mark.parametrize("down", [1, 2])

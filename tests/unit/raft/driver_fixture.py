@@ -215,6 +215,9 @@ class Machine:
     def dropped(self, ids: Sequence[int], entries: Sequence[bytes]) -> None:
         self.rejected += ids
 
+    def snapshot_context(self, index: int) -> bytes:
+        return b""
+
     async def open_snapshot(self) -> Copy:
         if self.no_snapshot:
             raise OSError(28, "No space left on device")

@@ -23,7 +23,7 @@ def log_of(steps: list[tuple[int, bytes]]) -> Log:
     return log
 
 
-def summary_of(log: Log) -> Summary:
+def lineage_of(log: Log) -> Lineage:
     """Apply the log, with a restart after every entry."""
     backend = MemoryBackend()
     lineage = Lineage(backend)
@@ -33,7 +33,17 @@ def summary_of(log: Log) -> Summary:
         backend.end_entries(index, term)
         lineage = Lineage(backend)
         lineage.restore()
-    return lineage.summary()
+    return lineage
+
+
+def summary_of(log: Log) -> Summary:
+    return lineage_of(log).summary()
+
+
+def wal_of(log: Log, marker: int) -> tuple[Snapshot, list[Entry]]:
+    entries = [Entry(term, index, data=leader) for index, (term, leader) in enumerate(log, 1)]
+    context = lineage_of(log).encode_marks(marker)
+    return Snapshot(marker, log[marker - 1][0], context=context), entries[marker:]
 
 
 @given(STEPS, STEPS, STEPS)
@@ -56,16 +66,27 @@ def test_missing_marks_are_no_conflict(shared: Log, more: Log, a: set[int], b: s
 
 @given(STEPS, st.data())
 def test_the_wal_adds_what_the_database_lacks(steps: Log, data: st.DataObject) -> None:
-    """The database may even end before the marker. The marks in between are then missing."""
+    """The database may end before the marker, or be gone. An earlier version's marker has no
+    context, so the marks in between are then missing.
+    """
     log = log_of(steps)
-    applied, marker = (data.draw(st.integers(1, len(log))) for _ in range(2))
-    entries = [Entry(term, index, data=leader) for index, (term, leader) in enumerate(log, 1)]
-    found = summary_of(log[:applied]).with_log(
-        Snapshot(marker, log[marker - 1][0]), entries[marker:]
-    )
-    whole = summary_of(log)
-    marks = tuple(mark for mark in whole.marks if not applied < mark.index <= marker)
+    applied, index = (data.draw(st.integers(least, len(log))) for least in (0, 1))
+    database, whole = summary_of(log[:applied]), summary_of(log)
+    marker, entries = wal_of(log, index)
+    assert database.with_log(marker, entries) == whole
+
+    marks = tuple(mark for mark in whole.marks if not applied < mark.index <= index)
+    found = database.with_log(Snapshot(marker.index, marker.term), entries)
     assert found == Summary(whole.index, whole.term, marks)
+
+
+@given(STEPS, STEPS, st.data())
+def test_the_wal_of_another_history_adds_nothing(
+    left: Log, right: Log, data: st.DataObject
+) -> None:
+    database, other = summary_of(log_of([(1, b"a"), *left])), log_of([(1, b"b"), *right])
+    marker, entries = wal_of(other, data.draw(st.integers(1, len(other))))
+    assert database.with_log(marker, entries) == database
 
 
 def test_only_the_latest_marks_are_kept() -> None:

@@ -29,7 +29,9 @@ class Log:
         settings = {"snapshot_count": 10, "catch_up_entries": 5, "log_bytes_max": 1 << 20}
         core = Config(id=1, jitter=lambda n: 0)
         config = DriverConfig(core=core, **{**settings, **options})
-        self.checkpoints = Checkpoints(self.storage, self, config, 0, lambda: self.now)
+        self.checkpoints = Checkpoints(
+            self.storage, self, config, 0, now=lambda: self.now, context_at=lambda at: b"%d" % at
+        )
 
     def mark(self, marker: Snapshot) -> None:
         self.markers.append(marker)
@@ -57,13 +59,13 @@ def test_marks_come_after_so_many_entries() -> None:
     ]
 
 
-def test_marker_names_term_and_configuration() -> None:
+def test_marker_has_term_configuration_and_context() -> None:
     log = Log()
     log.checkpoints.reconfigured(12, SECOND)
     assert log.checkpoints.conf_state == SECOND
     log.checkpoint(11)
     log.checkpoint(40)
-    assert log.markers == [Snapshot(11, 1, FIRST), Snapshot(40, 1, SECOND)]
+    assert log.markers == [Snapshot(11, 1, FIRST, b"11"), Snapshot(40, 1, SECOND, b"40")]
 
 
 def test_nothing_is_truncated_while_a_snapshot_travels_and_a_while_after() -> None:

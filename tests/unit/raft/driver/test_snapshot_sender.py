@@ -30,10 +30,15 @@ class Bench:
         self.term = 3
         self.possible = self.upgraded = True
         config = DriverConfig(core=Config(id=1, jitter=lambda n: 0))
-        self.checkpoints = Checkpoints(MemoryStorage(), None, config, 0, lambda: 0.0)
+        self.checkpoints = Checkpoints(
+            MemoryStorage(), None, config, 0, now=lambda: 0.0, context_at=self.snapshot_context
+        )
         runner = Runner(lambda: None, lambda error: None)
         runner.start()
         self.sender = SnapshotSender(self, self, self.checkpoints, self, runner)
+
+    def snapshot_context(self, index: int) -> bytes:
+        return b"%d" % index
 
     async def open_snapshot(self) -> Copy:
         if not self.possible:
@@ -60,7 +65,7 @@ async def test_a_copy_is_sent_under_its_own_name() -> None:
     bench.sender.send(NAMED)
     await eventually(lambda: bench.sent)
     (message, source), *others = bench.sent
-    assert (message.snapshot, message.term, others) == (Snapshot(9, 3), 3, [])
+    assert (message.snapshot, message.term, others) == (Snapshot(9, 3, context=b"9"), 3, [])
     assert source is bench.copies[0]
     assert not bench.copies[0].closed
     # Until the transport reports the end, this member gets no second one.
