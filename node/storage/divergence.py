@@ -27,6 +27,7 @@ _READ_FROM_WAL = (
     " takes an intact copy of this member's database that is as recent as the WAL's last snapshot."
     " On a machine that cannot reach the cluster, copy the WAL to rescue/member/wal and that"
     " database to rescue/member/backend, and run `esker --data-dir rescue --force-new-cluster`."
+    " If that exits, the copy is unusable; ignore its advice."
 )
 
 
