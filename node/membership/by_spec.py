@@ -260,17 +260,23 @@ def _after_recovery(
 
     Only the request keeps the old members from serving. A removed member has taken no writes, and
     if damaged files have any, then so do those of another member.
+
+    Files that have lost their record may be from after the recovery, and have writes that `later`
+    has lost since. No request covers those. A WAL alone has no origin, but it has a member ID.
     """
     files = directory.state
     is_usable = directory.can_be_forced or directory.condition is Condition.DIVERGED
     has_lost_only_record = files.origin == later.state.origin != 0
+    is_requested = recovery is not None and recovery.request not in files.recoveries
     if is_usable and not has_lost_only_record:
-        if recovery is None or recovery.request in files.recoveries:
+        if not is_requested:
             return Decision(Action.EXIT, Reason.SUPERSEDED, later)
         if (files.origin or directory.is_unidentified) and not later.state.has_replaced(files):
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
-    return _with_new_id(flags, heard, later)
+    joining = _with_new_id(flags, heard, later)
+    is_replaced = is_requested and not has_lost_only_record and later.get(files.member) is None
+    return joining if is_replaced else keep_if_conflicting(files, joining)
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:

@@ -65,10 +65,11 @@ def record_lost_writes(
     cluster of their own.
     """
     how_to_read = _read_from_database(disk, config) if has_database else _READ_FROM_WAL
+    directories = " and ".join(filter(None, (config.data_dir, config.wal_dir)))
     message = (
         f"{finding}. The cluster has lost writes, probably because a member was reset to an older"
-        f" copy of its data. {config.data_dir} may hold the only copy of them, so this member"
-        f" stays down. Copy that directory to a safe place. {how_to_read}"
+        f" copy of its data. {directories} may hold the only copy of them, so this member"
+        f" stays down. Copy those files to a safe place. {how_to_read}"
         f" To rejoin without them, run `{move_away_command(config)}` and restart this"
         " member."
     )

@@ -718,6 +718,32 @@ def test_lost_writes_are_kept_by_a_member_without_a_database(
     assert value_of(rescued, b"history") == b"real"
 
 
+@pytest.mark.parametrize("lost", ["the record", "all but the WAL"])
+def test_lost_writes_are_kept_by_a_member_that_has_lost_its_record(
+    new_cluster: NewCluster, lost: str
+) -> None:
+    """Its files then look like those from before the restore, which are meant to be discarded."""
+    *copied, current = cluster = new_cluster(3)
+    current.flags["wal-dir"] = str(current.directory / "wal")
+    Managed(cluster, 3).restore()
+    copy_directories(*cluster)
+    cluster.start()
+    for _ in range(2):
+        current.client.put(b"history", b"real")
+    kill_together(*copied)
+    current.stop()
+    if lost == "the record":
+        (current.data_dir / "member/RECOVERIES").unlink()
+    else:
+        shutil.rmtree(current.data_dir)
+    go_on_from_copies(*copied)
+    for _ in range(2):
+        current.start()
+        assert current.wait_exit() == 1
+        assert f"and {current.flags['wal-dir']} may hold the only copy" in current.log_tail(1)
+    assert current.log().count("moved the old files aside") == 1, "only for the restore"
+
+
 def has_marker_in_term(member: Member) -> bool:
     marker = replay_directory(OsDisk(), str(log_directory(member))).snapshot
     return marker.term == int(member.client.status()["raftTerm"])

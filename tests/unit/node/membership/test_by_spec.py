@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from esker.node.apply.lineage import Summary
 from esker.node.config.load import load
 from esker.node.membership.by_spec import (
     decide_by_spec,
@@ -192,6 +193,28 @@ def test_an_empty_survivor_does_not_call_a_later_recovery_more_recent() -> None:
     n2, n3 = stopped("n2", files("n2"), SURVIVOR), stopped("n3", files("n3", **RECOVERED), SURVIVOR)
     decision = decide("n1", files("n1", "empty"), SURVIVOR, n2=n2, n3=n3)
     assert (decision.reason, list(decision.peers)) == (Reason.OLD_SURVIVOR, ["n3"])
+
+
+@pytest.mark.parametrize(("term", "is_conflicting"), [(2, False), (4, True)])
+@pytest.mark.parametrize(
+    ("own", "recovery", "is_compared"),
+    [
+        pytest.param(files("n2", origin=5, member=8), None, True, id="only the record is lost"),
+        pytest.param(files("n2", origin=5, member=8), RESTORE, True, id="the same, requested"),
+        pytest.param(files("n2", "damaged", origin=0), None, True, id="a WAL, and no request"),
+        pytest.param(files("n2", "damaged", origin=0, member=7), RESTORE, True, id="a listed WAL"),
+        pytest.param(files("n2", "damaged", origin=0), RESTORE, False, id="a WAL from before"),
+        pytest.param(files("n2"), RESTORE, False, id="files from before"),
+    ],
+)
+def test_a_recovery_discards_only_the_writes_from_before_it(
+    own: Directory, recovery: Recovery | None, is_compared: bool, term: int, is_conflicting: bool
+) -> None:
+    own = own._replace(state=replace(own.state, lineage=Summary(100, term)))
+    state = RECOVERED | {"recoveries": [RESTORE.request], "members": [N1, replace(N2, ID=7)]}
+    decision = decide("n2", own, recovery, n1=alone(**state, lineage=Summary(200, 3)))
+    is_kept = is_compared and is_conflicting
+    assert decision.reason is (Reason.CONFLICT if is_kept else Reason.SEAT_USED)
 
 
 def test_a_member_that_stays_down_says_if_only_it_has_the_record() -> None:
