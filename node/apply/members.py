@@ -135,11 +135,13 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
 
 
 def new_origin(now: float, jitter: Callable[[int], int]) -> int:
-    """A nonzero 63-bit number: the Unix time in seconds, then 31 random bits.
+    """A nonzero 63-bit number: 32 bits of Unix seconds, 10 of milliseconds, and 21 random ones.
 
-    So the later of two recoveries has the higher origin. `jitter(n)` returns a number below `n`.
+    So the later of two recoveries has the higher origin, even within one second. `now` is in
+    seconds, and `jitter(n)` returns a number below `n`.
     """
-    return (int(now) % (1 << 32) << 31 | jitter(1 << 31)) or 1
+    seconds, milliseconds = divmod(int(now * 1000), 1000)
+    return (seconds % (1 << 32) << 31 | milliseconds << 21 | jitter(1 << 21)) or 1
 
 
 def inherited_rows(rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:

@@ -19,6 +19,7 @@ from esker.node.apply.members import (
     first_members,
     new_cluster_id,
     new_id,
+    new_origin,
 )
 from esker.node.apply.responses import MembersResponse
 from esker.raft.core.types import ConfState
@@ -224,6 +225,15 @@ def test_changes_and_back() -> None:
 def test_bytes_that_are_no_change(context: bytes) -> None:
     with pytest.raises(ValueError, match="malformed membership change"):
         decode_change(context)
+
+
+@pytest.mark.parametrize("delay", [0.002, 0.8, 1, 86_400])
+@pytest.mark.parametrize("now", [1_800_000_000.017, 1_800_000_000.9995])
+def test_a_later_origin_is_higher_whatever_its_random_bits(now: float, delay: float) -> None:
+    """Otherwise a copy that lends an address right after its restore can stop its original."""
+    earlier = new_origin(now, lambda limit: limit - 1)
+    assert earlier < new_origin(now + delay, lambda limit: 0)
+    assert earlier >> 31 == int(now), "stored origins have their seconds in these bits"
 
 
 def test_a_member_has_moved_until_it_publishes_itself_again(members: Members) -> None:
