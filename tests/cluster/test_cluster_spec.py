@@ -656,6 +656,17 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_do_not_know(manage) ->
     assert [value_of(member, b"history") for member in cluster] == [b"real"] * 3
 
 
+def write_after_copying(cluster: Cluster) -> None:
+    """Copy all directories, write through the last member, and stop all. The copies lack that."""
+    *copied, current = cluster
+    copy_directories(*cluster)
+    cluster.start()
+    for _ in range(2):  # The WAL records a commit along with the next entry.
+        current.client.put(b"history", b"real")
+    kill_together(*copied)
+    current.stop()
+
+
 @pytest.mark.parametrize(
     ("kept_in", "starts_first"), [("database", False), ("WAL", False), ("both", True)]
 )
@@ -665,12 +676,7 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     """Both histories usually end in the same term, so only its first entry tells them apart."""
     cluster = manage(3).cluster
     *copied, current = cluster
-    copy_directories(*cluster)
-    cluster.start()
-    for _ in range(2):  # The WAL records a commit along with the next entry.
-        current.client.put(b"history", b"real")
-    kill_together(*copied)
-    current.stop()
+    write_after_copying(cluster)
     volume = current.data_dir.rename(current.directory / "volume")
     if kept_in == "database":
         shutil.rmtree(volume / "member/wal")
@@ -697,12 +703,7 @@ def test_lost_writes_are_kept_by_a_member_without_a_database(
     """Ends with the steps for reading them from the WAL in docs/restore.md."""
     cluster = manage(3).cluster
     *copied, current = cluster
-    copy_directories(*cluster)
-    cluster.start()
-    for _ in range(2):
-        current.client.put(b"history", b"real")
-    kill_together(*copied)
-    current.stop()
+    write_after_copying(cluster)
     shutil.rmtree(current.data_dir / "member/backend")
     go_on_from_copies(*copied)
     current.start()
@@ -726,12 +727,7 @@ def test_lost_writes_are_kept_by_a_member_that_has_lost_its_record(
     *copied, current = cluster = new_cluster(3)
     current.flags["wal-dir"] = str(current.directory / "wal")
     Managed(cluster, 3).restore()
-    copy_directories(*cluster)
-    cluster.start()
-    for _ in range(2):
-        current.client.put(b"history", b"real")
-    kill_together(*copied)
-    current.stop()
+    write_after_copying(cluster)
     if lost == "the record":
         (current.data_dir / "member/RECOVERIES").unlink()
     else:
