@@ -15,6 +15,7 @@ otherwise discard all writes since. A survivor needs no such rule, as it must ha
 
 from __future__ import annotations
 
+from esker.node.apply.lineage import conflict
 from esker.node.membership.decision import (
     LISTEN_SECONDS,
     Action,
@@ -275,8 +276,16 @@ def _after_recovery(
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
     joining = _with_new_id(flags, heard, later)
-    is_replaced = is_requested and not has_lost_only_record and later.get(files.member) is None
-    return joining if is_replaced else keep_if_conflicting(files, joining)
+    if not is_requested or has_lost_only_record:
+        return keep_if_conflicting(files, joining)
+    if later.get(files.member) is None:
+        return joining
+    # Old copies conflict only once they have a leader. By then it would have replaced this ID,
+    # which is the only sign that these files are from after the recovery.
+    ours, theirs = files.lineage, later.state.lineage
+    if not files.origin and theirs.index < ours.index and not conflict(ours, theirs):
+        return Decision(Action.WAIT, Reason.RECOVERED)
+    return keep_if_conflicting(files, joining)
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:

@@ -609,12 +609,16 @@ def copy_directories(*members: Member) -> None:
         shutil.copytree(member.data_dir, member.directory / "copy")
 
 
+def start_from_copy(member: Member) -> None:
+    member.wipe()
+    (member.directory / "copy").rename(member.data_dir)
+    member.start()
+
+
 def go_on_from_copies(*members: Member) -> None:
     """Reset the members, and make their log longer than the one that they have lost."""
     for member in members:
-        member.wipe()
-        (member.directory / "copy").rename(member.data_dir)
-        member.start()
+        start_from_copy(member)
     members[0].wait_healthy()
     for _ in range(100):
         members[0].client.put(b"history", b"reset")
@@ -738,6 +742,26 @@ def test_lost_writes_are_kept_by_a_member_that_has_lost_its_record(
         assert current.wait_exit() == 1
         assert f"and {current.flags['wal-dir']} may hold the only copy" in current.log_tail(1)
     assert current.log().count("moved the old files aside") == 1, "only for the restore"
+
+
+def test_lost_writes_are_kept_by_a_wal_that_starts_before_the_copies_have_a_leader(
+    new_cluster: NewCluster,
+) -> None:
+    """Nothing conflicts until then. Had it offered a new ID, the leader would drop the old one."""
+    first, second, current = cluster = new_cluster(3)
+    current.flags["wal-dir"] = str(current.directory / "wal")
+    Managed(cluster, 3).restore()
+    write_after_copying(cluster)
+    shutil.rmtree(current.data_dir)
+    start_from_copy(first)
+    wait_running(first)
+    earlier = len(current.log())
+    current.start()
+    wait_until("it has compared", lambda: "waiting for a recovery" in current.log()[earlier:])
+    start_from_copy(second)
+    assert current.wait_exit() == 1
+    assert "may hold the only copy" in current.log_tail(1)
+    assert "asking the cluster to replace" not in current.log()[earlier:]
 
 
 def has_marker_in_term(member: Member) -> bool:

@@ -217,6 +217,23 @@ def test_a_recovery_discards_only_the_writes_from_before_it(
     assert decision.reason is (Reason.CONFLICT if is_kept else Reason.SEAT_USED)
 
 
+@pytest.mark.parametrize(
+    ("theirs", "reason"),
+    [
+        (Summary(99, 2), Reason.RECOVERED),
+        (Summary(99, 3), Reason.CONFLICT),
+        (Summary(100, 2), Reason.SEAT_USED),
+    ],
+)
+def test_a_listed_wal_keeps_its_id_until_the_cluster_has_caught_up(
+    theirs: Summary, reason: Reason
+) -> None:
+    own = files("n2", "damaged", origin=0, member=7)
+    own = own._replace(state=replace(own.state, lineage=Summary(100, 2)))
+    state = RECOVERED | {"recoveries": [RESTORE.request], "members": [N1, replace(N2, ID=7)]}
+    assert decide("n2", own, RESTORE, n1=alone(**state, lineage=theirs)).reason is reason
+
+
 def test_a_member_that_stays_down_says_if_only_it_has_the_record() -> None:
     own = files("n1", "diverged", recoveries=[RESTORE.request])
     assert decide("n1", own, RESTORE).reason is Reason.ONLY_RECORD
