@@ -228,6 +228,8 @@ class Kubeadm:
             "discovery": {"bootstrapToken": token},
             "controlPlane": {"certificateKey": CERTIFICATE_KEY},
         }
+        # `kubeadm join` finds etcd by its mirror pod, which a busy kubelet may create minutes late.
+        self.wait_output("kubectl -n kube-system get pods -l component=etcd -o name", "pod/etcd-")
         for node in others:
             node.kubeadm("join", join)
         for node in self.nodes:
