@@ -45,6 +45,17 @@ class Mark(msgspec.Struct, array_like=True, frozen=True):
     digest: bytes
 
 
+class MarkerContext(msgspec.Struct, frozen=True):
+    """What a snapshot marker keeps about the entries that it replaces.
+
+    `origin` is the cluster's when the marker was written: 0 if it had none yet, and None if the
+    marker does not say.
+    """
+
+    marks: tuple[Mark, ...] = ()
+    origin: int | None = None
+
+
 class Summary(msgspec.Struct, frozen=True):
     """The last applied entry and the latest marks, oldest first. The default claims nothing."""
 
@@ -72,9 +83,15 @@ class Summary(msgspec.Struct, frozen=True):
         return Summary(logged.index, logged.term, marks[-MARKS_MAX:])
 
 
+def context_of(marker: Snapshot) -> MarkerContext:
+    """A log's first marker has no context. Builds before 0.2.0 wrote none, or only the marks."""
+    found = _DECODE_CONTEXT(marker.context) if marker.context else ()
+    return found if isinstance(found, MarkerContext) else MarkerContext(found)
+
+
 def _summary_of_wal(marker: Snapshot, committed: Iterable[Entry]) -> Summary:
     index, term = marker.index, marker.term
-    marks = list(_DECODE_MARKS(marker.context)) if marker.context else []
+    marks = list(context_of(marker).marks)
     for entry in committed:
         if entry.term != term:
             marks.append(Mark(entry.index, entry.term, term, digest_of(entry.data)))
@@ -134,9 +151,11 @@ class Lineage:
     def summary(self) -> Summary:
         return Summary(self.index, self.term, self._marks)
 
-    def encode_marks(self, index: int) -> bytes:
-        """The marks up to `index`, as the context of a snapshot at that index."""
-        return msgspec.msgpack.encode([mark for mark in self._marks if mark.index <= index])
+    def encode_context(self, index: int, origin: int) -> bytes:
+        """The context of a snapshot at `index`, in a cluster that now has this `origin`."""
+        marks = tuple(mark for mark in self._marks if mark.index <= index)
+        return msgspec.msgpack.encode(MarkerContext(marks, origin))
 
 
 _DECODE_MARKS = msgspec.msgpack.Decoder(tuple[Mark, ...]).decode
+_DECODE_CONTEXT = msgspec.msgpack.Decoder(MarkerContext | tuple[Mark, ...]).decode

@@ -171,6 +171,11 @@ def type_of(data: bytes) -> type[Request]:
     return KINDS[data[0] & ~_SIGNED]
 
 
+def is_of_type(data: bytes, request_type: type[Request]) -> bool:
+    """Like `type_of`, for any entry, even an empty one or one from a later version."""
+    return bool(data) and KINDS.get(data[0] & ~_SIGNED) is request_type
+
+
 def identity_of(data: bytes) -> Identity | None:
     """The entry's user, or None. The entry must be one that `decode` accepts."""
     if not data[0] & _SIGNED:

@@ -22,6 +22,7 @@ from esker.node.member.shutdown import Memory, Restart, SeenFiles
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
+from esker.node.membership.publish import origins_in
 from esker.node.membership.spec import Recovery, restore_request
 from esker.node.runtime import logs
 from esker.node.storage.adoption import Adoption
@@ -141,13 +142,16 @@ class DataDirectory:
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
         has_lost_record = is_by_hand or self._recoveries.is_damaged
-        self.found = found._replace(state=state, has_lost_record=has_lost_record)
+        has_only_wal = found.condition is Condition.DAMAGED and self._lock is None
+        self.found = found._replace(
+            state=state, has_lost_record=has_lost_record, has_only_wal=has_only_wal
+        )
         if found.condition is Condition.EMPTIED:
             self.seen_files = SeenFiles.LOST
         elif self._lock is not None and not found.is_empty:
             self.seen_files = SeenFiles.PRESENT
-        elif found.condition is Condition.DAMAGED and self.seen_files is SeenFiles.NEVER:
-            self.seen_files = SeenFiles.LOST  # Only a WAL in --wal-dir is left.
+        elif has_only_wal and self.seen_files is SeenFiles.NEVER:
+            self.seen_files = SeenFiles.LOST
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
 
@@ -164,7 +168,7 @@ class DataDirectory:
             if not recovery and (finding := read_divergence(disk, config)):
                 return Directory(Condition.DIVERGED, finding=finding)
             if finding := self._damaged.read_marker():
-                return Directory(Condition.DAMAGED, await self._read_identity(), finding)
+                return await self._read_damaged(finding)
         building = os.path.join(config.data_dir, BUILDING)
         if disk.exists(building) and not disk.exists(self._paths.member):
             return Directory(Condition.RESTORING)
@@ -176,11 +180,11 @@ class DataDirectory:
         except Exception as error:
             if damage_in(error) is None:
                 raise
-            return Directory(Condition.DAMAGED, await self._read_identity(), str(error))
-        found = self._builder.directory_of(loaded)
+            return await self._read_damaged(str(error))
+        identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
+        found = self._builder.directory_of(loaded)._replace(wal_origins=origins_in(wal_state))
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
-        identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
         if identity.is_restored and is_unused(wal_state):
             return found._replace(condition=Condition.RESTORED)
         return found
@@ -250,9 +254,10 @@ class DataDirectory:
         state.member = next(own, 0)
         return state
 
-    async def _read_identity(self) -> Description:
+    async def _read_damaged(self, finding: str) -> Directory:
         """Whose files these are, according to those that are intact."""
         state, disk, path = Description(0, []), self._seams.disk, self._paths.wal
+        origins: frozenset[int] = frozenset()
         with suppress(CorruptionError):
             state = await self._read_database()
         with suppress(CorruptWal, FileNotFoundError):
@@ -260,7 +265,8 @@ class DataDirectory:
             identity = MemberIdentity.unpack(wal.metadata)
             state.cluster, state.member = identity.cluster_id, identity.member_id
             state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
-        return state
+            origins = origins_in(wal)
+        return Directory(Condition.DAMAGED, state, finding, wal_origins=origins)
 
     # -- while the member waits
 

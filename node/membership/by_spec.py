@@ -15,7 +15,8 @@ otherwise discard all writes since. A survivor needs no such rule, as it must ha
 
 from __future__ import annotations
 
-from esker.node.apply.lineage import conflict
+from msgspec.structs import replace
+
 from esker.node.membership.decision import (
     LISTEN_SECONDS,
     Action,
@@ -263,29 +264,37 @@ def _after_recovery(
     if damaged files have any, then so do those of another member.
 
     Files that have lost their record may be from after the recovery, and have writes that `later`
-    has lost since. No request covers those. A WAL alone has no origin, but it has a member ID.
+    has lost since, or from a recovery that it has forgotten. So they are compared with its log,
+    unless they are known to be from before it. The WAL's origins count too, because the database
+    may be missing or an older copy.
     """
-    files = directory.state
+    files, origin = directory.state, later.state.origin
     is_usable = directory.can_be_forced or directory.condition is Condition.DIVERGED
-    has_lost_only_record = files.origin == later.state.origin != 0
+    is_from_after = origin != 0 and origin in (files.origin, *directory.wal_origins)
     is_requested = recovery is not None and recovery.request not in files.recoveries
-    if is_usable and not has_lost_only_record:
+    if is_usable and not is_from_after:
         if not is_requested:
             return Decision(Action.EXIT, Reason.SUPERSEDED, later)
         if (files.origin or directory.is_unidentified) and not later.state.has_replaced(files):
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
     joining = _with_new_id(flags, heard, later)
-    if not is_requested or has_lost_only_record:
-        return keep_if_conflicting(files, joining)
-    if later.get(files.member) is None:
-        return joining
-    # Old copies conflict only once they have a leader. By then it would have replaced this ID,
-    # which is the only sign that these files are from after the recovery.
-    ours, theirs = files.lineage, later.state.lineage
-    if not files.origin and theirs.index < ours.index and not conflict(ours, theirs):
-        return Decision(Action.WAIT, Reason.RECOVERED)
-    return keep_if_conflicting(files, joining)
+    is_covered = _is_from_before(directory, later.state) and (is_requested or files.origin)
+    if is_from_after or (directory.condition is Condition.DAMAGED and not is_covered):
+        return keep_if_conflicting(replace(files, origin=origin), joining)
+    return joining
+
+
+def _is_from_before(directory: Directory, later: Description) -> bool:
+    """Whether `later` has replaced the cluster of these files, or knows the recovery that made it.
+
+    A survivor's WAL also has the origin from before its own recovery, which does not count.
+    """
+    files = directory.state
+    origins = {files.origin} if files.origin else set(directory.wal_origins) - {0, *files.replaced}
+    if origins & {later.ancestor, *later.replaced}:
+        return True
+    return bool(files.recoveries) and set(files.recoveries) < set(later.recoveries)
 
 
 def _is_outside(flags: Flags, directory: Directory, cluster: Cluster) -> bool:
@@ -333,6 +342,8 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
         return decision(Action.WAIT, Reason.RECOVERING)
     if recovery.request in withdrawn_restores(directory, heard):
         return decision(Action.WAIT, Reason.WITHDRAWN)
+    if recovery.snapshot and directory.has_only_wal:  # The record may be on a late volume.
+        return decision(Action.WAIT, Reason.ONLY_WAL)
     if missing := [name for name in peers if not has_stopped(name)]:
         return decision(Action.WAIT, Reason.NOT_STOPPED, *missing)
     if recovery.snapshot:

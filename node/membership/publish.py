@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from esker.node.api import errors
 from esker.node.api.log_messages import MemberAttributesRequest
-from esker.node.apply.requests import decode
+from esker.node.apply.lineage import context_of
+from esker.node.apply.requests import decode, is_of_type
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
+from esker.node.storage.bootstrap import FIRST_INDEX
 from esker.raft.core.types import NONE, Entry, EntryType
 from esker.raft.core.versions import PROTOCOL_VERSION
+from esker.raft.wal.replay import WalState
 
 log = logging.getLogger("esker.member")
 
@@ -21,16 +24,28 @@ _RETRY_SECONDS = 0.05
 
 
 def first_origin(entries: Iterable[Entry]) -> int:
-    """The origin that `entries` would give a cluster without one, or 0.
+    """The origin that `entries` would give a cluster without one, or 0."""
+    return next(_stamps_in(entries), 0)
 
-    Raises ValueError if this version cannot decode an entry.
+
+def origins_in(wal: WalState) -> frozenset[int]:
+    """Every origin that the cluster can have had since the WAL's last snapshot marker.
+
+    A forced cluster takes a new origin from some later entry, and the WAL does not say which. So
+    all stamps count; being random, they match no other cluster. The result has 0 if the cluster had
+    no origin at the marker, and is empty if the marker does not say.
     """
+    origin = 0 if wal.snapshot.index <= FIRST_INDEX else context_of(wal.snapshot).origin
+    return frozenset() if origin is None else frozenset([origin, *_stamps_in(wal.entries)])
+
+
+def _stamps_in(entries: Iterable[Entry]) -> Iterator[int]:
     for entry in entries:
-        if entry.type == EntryType.NORMAL and entry.data:
+        if entry.type == EntryType.NORMAL and is_of_type(entry.data, MemberAttributesRequest):
             _, request = decode(entry.data)
-            if isinstance(request, MemberAttributesRequest) and request.origin:
-                return request.origin
-    return 0
+            assert isinstance(request, MemberAttributesRequest)
+            if request.origin:
+                yield request.origin
 
 
 async def publish(

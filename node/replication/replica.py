@@ -222,7 +222,7 @@ class Replica(Feature):
             self.proposals.hold(request_id, data)
 
     def snapshot_context(self, index: int) -> bytes:
-        return self.applier.lineage.encode_marks(index)
+        return self.applier.lineage.encode_context(index, self.applier.members.origin)
 
     async def open_snapshot(self) -> SnapshotSource:
         """A copy of the database as of its last commit, for Raft to send to a lagging peer."""

@@ -5,7 +5,8 @@ members count as removed: their IDs are never reused, and their messages are rej
 
 The whole log is kept, including entries that may be uncommitted. The lost members can no longer
 tell us which were committed, and any of them may have been acknowledged to a client. Only unapplied
-membership changes are replaced with empty entries, because they could add members back.
+membership changes are replaced with empty entries, because they could add members back. So are
+unapplied publications, or the new cluster would take its origin from an entry of the old one.
 
 Running this on two members of one cluster creates two clusters with the same IDs. One of them stops
 when they meet (`node.membership.decision`).
@@ -17,7 +18,9 @@ import logging
 from collections.abc import Sequence
 
 from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.apply.members import Members
+from esker.node.apply.requests import is_of_type
 from esker.raft.core.types import Entry, EntryType
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.wal import Wal
@@ -39,7 +42,7 @@ def force_new_cluster(
     The WAL is durable on return, and the database once the backend is closed. After a crash in
     between, the member still belongs to the old cluster and must be started with the flag again.
     """
-    state = _drop_conf_changes(wal, state, backend.applied()[0])
+    state = _drop_member_changes(wal, state, backend.applied()[0], members.origin)
     others = [member.ID for member in members.list() if own != member.ID]
     members.keep_only(own, urls)
     backend.end_entries(*backend.applied())
@@ -50,15 +53,24 @@ def force_new_cluster(
     return state
 
 
-def _drop_conf_changes(wal: Wal, state: WalState, applied: int) -> WalState:
-    """Replace the membership changes after index `applied` with empty entries."""
+def _drop_member_changes(wal: Wal, state: WalState, applied: int, origin: int) -> WalState:
+    """Replace the membership changes and publications after index `applied` with empty entries.
+
+    A database without an `origin` keeps the publications, which alone identify its cluster.
+    """
+
+    def is_dropped(entry: Entry) -> bool:
+        if entry.index <= applied:
+            return False
+        if entry.type == EntryType.CONF_CHANGE:
+            return True
+        return origin != 0 and is_of_type(entry.data, MemberAttributesRequest)
+
     entries = [
-        Entry(entry.term, entry.index, EntryType.NORMAL, b"")
-        if entry.type == EntryType.CONF_CHANGE and entry.index > applied
-        else entry
+        Entry(entry.term, entry.index, EntryType.NORMAL, b"") if is_dropped(entry) else entry
         for entry in state.entries
     ]
-    changed = [at for at, entry in enumerate(state.entries) if entry.type != entries[at].type]
+    changed = [at for at, entry in enumerate(state.entries) if entry is not entries[at]]
     if changed:
         wal.append(None, entries[changed[0] :], None, sync=True)
     return state._replace(entries=entries)

@@ -744,10 +744,140 @@ def test_lost_writes_are_kept_by_a_member_that_has_lost_its_record(
     assert current.log().count("moved the old files aside") == 1, "only for the restore"
 
 
+WHERE_THE_ORIGIN_IS = pytest.mark.parametrize(
+    "snapshot_count", [pytest.param(5, id="in a marker"), pytest.param(10_000, id="in an entry")]
+)
+
+
+@WHERE_THE_ORIGIN_IS
+@pytest.mark.parametrize("recovery", ["restore", "survivor"])
+def test_lost_writes_are_kept_by_a_wal_that_the_recovered_copies_have_replaced(
+    new_cluster: NewCluster, recovery: str, snapshot_count: int
+) -> None:
+    """Only its origin shows that the request does not cover it. A survivor's WAL may have two."""
+    *copied, current = cluster = new_cluster(3, snapshot_count=snapshot_count)
+    wal = current.directory / "wal"
+    current.flags["wal-dir"] = str(wal)
+    managed = Managed(cluster, 3)
+    if recovery == "restore":
+        managed.restore()
+    else:
+        managed.lose(*copied)
+        managed.specify(survivor=current.name)
+        wait_recovered(cluster, "survivor: n3")
+    write(current, "")
+    write_after_copying(cluster)
+    volume = wal.rename(current.directory / "volume")
+    shutil.rmtree(current.data_dir)
+    go_on_from_copies(*copied)
+    wait_whole(cluster.start())
+    current.stop()
+    shutil.rmtree(current.data_dir)
+    shutil.rmtree(wal)
+    volume.rename(wal)
+    current.allowed_exits.add(1)
+    current.start()
+    assert current.wait_exit() == 1
+    assert f"and {wal} may hold the only copy" in current.log_tail(1)
+
+
+@pytest.mark.parametrize("kept", ["WAL", "database"])
+def test_lost_writes_are_kept_when_old_copies_repeat_a_restore(manage, kept: str) -> None:
+    """The second restore has not replaced the cluster of the first, so it does not cover these."""
+    managed = manage(3)
+    *copied, current = cluster = managed.cluster
+    copy_directories(*copied)
+    cluster.start()
+    managed.restore()
+    for _ in range(2):
+        current.client.put(b"history", b"real")
+    kill_together(*copied)
+    current.stop()
+    (current.data_dir / "member/RECOVERIES").unlink()
+    shutil.rmtree(current.data_dir / ("member/backend" if kept == "WAL" else "member/wal"))
+    for member in copied:
+        start_from_copy(member)
+    current.allowed_exits.add(1)
+    current.start()
+    assert current.wait_exit() == 1
+    assert "may hold the only copy" in current.log_tail(1)
+    assert current.log().count("moved the old files aside") == 1, "only for the first restore"
+
+
+@pytest.mark.parametrize("is_late", [True, False], ids=["late", "lost"])
+def test_a_wal_without_its_data_directory_does_not_repeat_a_restore(
+    new_cluster: NewCluster, tmp_path: Path, is_late: bool
+) -> None:
+    managed = Managed(new_cluster(1, wal_dir=tmp_path / "wal"), 1)
+    member, snapshot = managed.cluster[0], managed.restore()
+    member.client.put(b"history", b"later")
+    member.stop()
+    volume = member.data_dir.rename(member.directory / "volume")
+    member.start()
+    says(member, "may have been carried out")
+    if is_late:
+        member.data_dir.mkdir(exist_ok=True)
+        (volume / "member").rename(member.data_dir / "member")
+    else:
+        member.stop()
+        follow(says(member, "may have been carried out"), "mv")
+        member.start()
+    wait_recovered(managed.cluster, str(snapshot))
+    assert value_of(member, b"history") == (b"later" if is_late else None)
+
+
+def test_a_survivor_does_not_take_its_origin_from_the_old_cluster(manage) -> None:
+    """Its database lacks its last publication. The others have that too, and must still rejoin."""
+    managed = manage(3)
+    *others, survivor = cluster = managed.cluster
+    survivor.stop()
+    survivor.flags["advertise-client-urls"] = f"{survivor.client_url},http://127.0.0.1:9"
+    survivor.flags["backend-batch-interval"] = "1m"
+    survivor.start()
+    survivor.wait_healthy()
+    survivor.kill()
+    del survivor.flags["backend-batch-interval"]
+    others[0].wait_healthy()
+    for _ in range(2):
+        others[0].client.put(b"history", b"old")
+    kill_together(*others)
+    managed.specify(survivor=survivor.name)
+    survivor.start()
+    says(survivor, "forced a new one-member cluster")
+    wait_recovered(cluster.start(), "survivor: n3")
+
+
+@WHERE_THE_ORIGIN_IS
+def test_a_restore_replaces_a_wal_from_before_it(manage, snapshot_count: int) -> None:
+    """Its log conflicts with the restored one, but the request has chosen the history."""
+    managed = manage(3, snapshot_count=snapshot_count)
+    first, *damaged = cluster = managed.cluster
+    snapshot = save(first)
+    kill_together(*cluster)
+    for member in damaged:
+        shutil.rmtree(member.data_dir / "member/backend")
+    managed.specify(restore=snapshot)
+    wait_recovered(cluster.start(), str(snapshot))
+    assert all((member.data_dir / "member/wal.damaged-1").exists() for member in damaged)
+
+
+@pytest.mark.parametrize("lost", ["backend", "wal"])
+def test_a_second_restore_replaces_members_that_are_all_damaged(manage, lost: str) -> None:
+    """A snapshot names only the first ancestor, so their records must show that they are older."""
+    managed = manage(3)
+    cluster, again = managed.cluster, f"{managed.restore()}#2"
+    kill_together(*cluster)
+    cluster[0].wipe()
+    for member in cluster[1:]:
+        shutil.rmtree(member.data_dir / "member" / lost)
+    managed.specify(restore=again)
+    wait_recovered(cluster.start(), again)
+
+
 def test_lost_writes_are_kept_by_a_wal_that_starts_before_the_copies_have_a_leader(
     new_cluster: NewCluster,
 ) -> None:
-    """Nothing conflicts until then. Had it offered a new ID, the leader would drop the old one."""
+    """Nothing conflicts until then, so it offers a new ID. It must compare again before joining."""
     first, second, current = cluster = new_cluster(3)
     current.flags["wal-dir"] = str(current.directory / "wal")
     Managed(cluster, 3).restore()
@@ -757,11 +887,11 @@ def test_lost_writes_are_kept_by_a_wal_that_starts_before_the_copies_have_a_lead
     wait_running(first)
     earlier = len(current.log())
     current.start()
-    wait_until("it has compared", lambda: "waiting for a recovery" in current.log()[earlier:])
+    wait_until("it has compared", lambda: "asking the cluster to" in current.log()[earlier:])
     start_from_copy(second)
     assert current.wait_exit() == 1
     assert "may hold the only copy" in current.log_tail(1)
-    assert "asking the cluster to replace" not in current.log()[earlier:]
+    assert "moved the old files aside" not in current.log()[earlier:]
 
 
 def has_marker_in_term(member: Member) -> bool:
@@ -1181,7 +1311,7 @@ def test_a_member_that_has_seen_only_its_wal_founds_no_cluster(manage, tmp_path:
     member.wipe()
     managed.specify(restore=member.directory / "missing.db")
     member.start()
-    says(member, "cannot restore")
+    says(member, "waiting for its data directory")
     (tmp_path / "wal").rename(tmp_path / "moved")
     managed.specify()
     says(member, "was emptied")

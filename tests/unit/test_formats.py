@@ -21,9 +21,10 @@ MODULES = """
     raft.codec raft.core.conf_change raft.core.message raft.core.types raft.net.framing
     raft.net.handshake raft.net.outgoing_stream raft.net.snapshot_stream raft.wal.format
     mvcc.lmdb.checksums mvcc.lmdb.generations mvcc.record mvcc.revision mvcc.schema
-    node.apply.auth_store node.apply.lessor node.apply.members node.apply.prefix_quotas
-    node.apply.requests node.apply.schema node.lease.renewal node.maintenance.corruption_check
-    node.membership.peers node.membership.reconfigure node.net.peer_rpc
+    node.apply.auth_store node.apply.lessor node.apply.lineage node.apply.members
+    node.apply.prefix_quotas node.apply.requests node.apply.schema node.lease.renewal
+    node.maintenance.corruption_check node.membership.peers node.membership.reconfigure
+    node.net.peer_rpc
 """
 """The modules that define a format."""
 

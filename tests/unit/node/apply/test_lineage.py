@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.apply.lineage import MARKS_MAX, Lineage, Summary, conflict
+from esker.node.apply.lineage import (
+    MARKS_MAX,
+    Lineage,
+    MarkerContext,
+    Summary,
+    conflict,
+    context_of,
+)
 from esker.raft.core.types import Entry, Snapshot
 from tests.memory_backend import MemoryBackend
 
@@ -42,7 +50,7 @@ def summary_of(log: Log) -> Summary:
 
 def wal_of(log: Log, marker: int) -> tuple[Snapshot, list[Entry]]:
     entries = [Entry(term, index, data=leader) for index, (term, leader) in enumerate(log, 1)]
-    context = lineage_of(log).encode_marks(marker)
+    context = lineage_of(log).encode_context(marker, origin=7)
     return Snapshot(marker, log[marker - 1][0], context=context), entries[marker:]
 
 
@@ -87,6 +95,13 @@ def test_the_wal_of_another_history_adds_nothing(
     database, other = summary_of(log_of([(1, b"a"), *left])), log_of([(1, b"b"), *right])
     marker, entries = wal_of(other, data.draw(st.integers(1, len(other))))
     assert database.with_log(marker, entries) == database
+
+
+def test_a_marker_from_an_earlier_build_has_marks_but_no_origin() -> None:
+    log = log_of([(1, b"a")])
+    marks = summary_of(log).marks
+    assert context_of(wal_of(log, 2)[0]) == MarkerContext(marks, 7)
+    assert context_of(Snapshot(2, 2, context=msgspec.msgpack.encode(marks))) == MarkerContext(marks)
 
 
 def test_only_the_latest_marks_are_kept() -> None:

@@ -195,15 +195,29 @@ def test_an_empty_survivor_does_not_call_a_later_recovery_more_recent() -> None:
     assert (decision.reason, list(decision.peers)) == (Reason.OLD_SURVIVOR, ["n3"])
 
 
+def only_a_wal(*origins: int, **record: Any) -> Directory:
+    return files("n2", "damaged", origin=0, **record)._replace(wal_origins=origins)
+
+
+FORGOTTEN = {"recoveries": ["survivor: n2"], "replaced": [ORIGIN]}
+
+
 @pytest.mark.parametrize(("term", "is_conflicting"), [(2, False), (4, True)])
 @pytest.mark.parametrize(
     ("own", "recovery", "is_compared"),
     [
         pytest.param(files("n2", origin=5, member=8), None, True, id="only the record is lost"),
         pytest.param(files("n2", origin=5, member=8), RESTORE, True, id="the same, requested"),
-        pytest.param(files("n2", "damaged", origin=0), None, True, id="a WAL, and no request"),
-        pytest.param(files("n2", "damaged", origin=0, member=7), RESTORE, True, id="a listed WAL"),
-        pytest.param(files("n2", "damaged", origin=0), RESTORE, False, id="a WAL from before"),
+        pytest.param(only_a_wal(ORIGIN), None, True, id="a WAL, and no request"),
+        pytest.param(only_a_wal(), RESTORE, True, id="a WAL that does not say"),
+        pytest.param(only_a_wal(5), RESTORE, True, id="a WAL from after"),
+        pytest.param(only_a_wal(ORIGIN, 5), RESTORE, True, id="the survivor's WAL"),
+        pytest.param(files("n2")._replace(wal_origins=[5]), RESTORE, True, id="an old database"),
+        pytest.param(only_a_wal(6), RESTORE, True, id="a WAL from a forgotten recovery"),
+        pytest.param(only_a_wal(ORIGIN, 6, **FORGOTTEN), RESTORE, True, id="its survivor's WAL"),
+        pytest.param(files("n2", "damaged", origin=6), RESTORE, True, id="a database from one"),
+        pytest.param(files("n2", "damaged", origin=ORIGIN), None, False, id="one from before"),
+        pytest.param(only_a_wal(ORIGIN), RESTORE, False, id="a WAL from before"),
         pytest.param(files("n2"), RESTORE, False, id="files from before"),
     ],
 )
@@ -215,23 +229,6 @@ def test_a_recovery_discards_only_the_writes_from_before_it(
     decision = decide("n2", own, recovery, n1=alone(**state, lineage=Summary(200, 3)))
     is_kept = is_compared and is_conflicting
     assert decision.reason is (Reason.CONFLICT if is_kept else Reason.SEAT_USED)
-
-
-@pytest.mark.parametrize(
-    ("theirs", "reason"),
-    [
-        (Summary(99, 2), Reason.RECOVERED),
-        (Summary(99, 3), Reason.CONFLICT),
-        (Summary(100, 2), Reason.SEAT_USED),
-    ],
-)
-def test_a_listed_wal_keeps_its_id_until_the_cluster_has_caught_up(
-    theirs: Summary, reason: Reason
-) -> None:
-    own = files("n2", "damaged", origin=0, member=7)
-    own = own._replace(state=replace(own.state, lineage=Summary(100, 2)))
-    state = RECOVERED | {"recoveries": [RESTORE.request], "members": [N1, replace(N2, ID=7)]}
-    assert decide("n2", own, RESTORE, n1=alone(**state, lineage=theirs)).reason is reason
 
 
 def test_a_member_that_stays_down_says_if_only_it_has_the_record() -> None:
