@@ -48,12 +48,11 @@ class Mark(msgspec.Struct, array_like=True, frozen=True):
 class MarkerContext(msgspec.Struct, frozen=True):
     """What a snapshot marker keeps about the entries that it replaces.
 
-    `origin` is the cluster's when the marker was written: 0 if it had none yet, and None if the
-    marker does not say.
+    `origin` is the cluster's when the marker was written, or 0 if it had none.
     """
 
     marks: tuple[Mark, ...] = ()
-    origin: int | None = None
+    origin: int = 0
 
 
 class Summary(msgspec.Struct, frozen=True):

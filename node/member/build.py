@@ -32,7 +32,7 @@ from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags, Heard
 from esker.node.membership.lookout import Lookout
 from esker.node.membership.peers import Description, Peers, description_of
-from esker.node.membership.publish import first_origin, publish
+from esker.node.membership.publish import origin_in, publish
 from esker.node.membership.repair import Repairs
 from esker.node.membership.scaling import Scaling
 from esker.node.membership.spec import SpecSource
@@ -142,9 +142,7 @@ class Builder:
         """Read the replica from open files. After an error, they are closed."""
         try:
             replica = await self._restore(opened)
-            unapplied = (e for e in opened.wal_state.entries if e.index > replica.applied_index)
-            has_origin = replica.applier.members.origin
-            return Loaded(opened, replica, 0 if has_origin else first_origin(unapplied))
+            return Loaded(opened, replica, origin_in(opened.wal_state))
         except Exception:
             opened.close()
             raise

@@ -22,7 +22,7 @@ from esker.node.member.shutdown import Memory, Restart, SeenFiles
 from esker.node.membership.decision import Decision
 from esker.node.membership.facts import Condition, Directory, Flags
 from esker.node.membership.peers import Description
-from esker.node.membership.publish import origins_in
+from esker.node.membership.publish import origin_in
 from esker.node.membership.spec import Recovery, restore_request
 from esker.node.runtime import logs
 from esker.node.storage.adoption import Adoption
@@ -62,7 +62,13 @@ def identity_in(decision: Decision) -> MemberIdentity:
     state = decision.cluster.state
     peers = [(member.ID, member.peerURLs) for member in state.members]
     return MemberIdentity(
-        decision.seat.ID, state.cluster, state.token, peers, state.source, origin=state.origin
+        decision.seat.ID,
+        state.cluster,
+        state.token,
+        peers,
+        state.source,
+        origin=state.origin,
+        recoveries=tuple(state.recoveries),
     )
 
 
@@ -141,17 +147,14 @@ class DataDirectory:
         state = self._builder.with_records(found.state)
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
-        has_lost_record = is_by_hand or self._recoveries.is_damaged
-        has_only_wal = found.condition is Condition.DAMAGED and self._lock is None
-        self.found = found._replace(
-            state=state, has_lost_record=has_lost_record, has_only_wal=has_only_wal
-        )
+        has_lost_record = found.has_lost_record or is_by_hand or self._recoveries.is_damaged
+        self.found = found._replace(state=state, has_lost_record=has_lost_record)
         if found.condition is Condition.EMPTIED:
             self.seen_files = SeenFiles.LOST
         elif self._lock is not None and not found.is_empty:
             self.seen_files = SeenFiles.PRESENT
-        elif has_only_wal and self.seen_files is SeenFiles.NEVER:
-            self.seen_files = SeenFiles.LOST
+        elif found.condition is Condition.DAMAGED and self.seen_files is SeenFiles.NEVER:
+            self.seen_files = SeenFiles.LOST  # It has only a WAL, in --wal-dir.
         self._examined = self._seams.fingerprint(self._config)
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
 
@@ -182,7 +185,8 @@ class DataDirectory:
                 raise
             return await self._read_damaged(str(error))
         identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
-        found = self._builder.directory_of(loaded)._replace(wal_origins=origins_in(wal_state))
+        found = self._builder.directory_of(loaded)
+        found = found._replace(has_lost_record=self._has_forgotten(identity))
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
         if identity.is_restored and is_unused(wal_state):
@@ -207,6 +211,11 @@ class DataDirectory:
     def _pending_recovery(self) -> Recovery | None:
         recovery = self._recovery
         return None if recovery and recovery.request in self._recoveries.done.requests else recovery
+
+    def _has_forgotten(self, identity: MemberIdentity) -> bool:
+        """Whether the WAL is from after the spec's recovery, although the record lacks that."""
+        recovery = self._pending_recovery()
+        return recovery is not None and recovery.request in identity.recoveries
 
     async def _read_etcd(self) -> Directory:
         etcd = self._etcd = await asyncio.to_thread(self._adoption.read)
@@ -257,7 +266,7 @@ class DataDirectory:
     async def _read_damaged(self, finding: str) -> Directory:
         """Whose files these are, according to those that are intact."""
         state, disk, path = Description(0, []), self._seams.disk, self._paths.wal
-        origins: frozenset[int] = frozenset()
+        origin, has_forgotten = 0, False
         with suppress(CorruptionError):
             state = await self._read_database()
         with suppress(CorruptWal, FileNotFoundError):
@@ -265,8 +274,10 @@ class DataDirectory:
             identity = MemberIdentity.unpack(wal.metadata)
             state.cluster, state.member = identity.cluster_id, identity.member_id
             state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
-            origins = origins_in(wal)
-        return Directory(Condition.DAMAGED, state, finding, wal_origins=origins)
+            origin, has_forgotten = origin_in(wal), self._has_forgotten(identity)
+        return Directory(
+            Condition.DAMAGED, state, finding, has_lost_record=has_forgotten, logged_origin=origin
+        )
 
     # -- while the member waits
 
@@ -352,7 +363,7 @@ class DataDirectory:
             log.info("restoring a snapshot", extra={"from": recovery.snapshot})
             try:
                 path = await staged.fetch(recovery.snapshot)
-                await _in_thread(partial(staged.build, path, revision))
+                await _in_thread(partial(staged.build, path, revision, record.requests))
             except OSError as error:
                 raise RestoreError(logs.reason(error)) from error
             self.is_staged = True

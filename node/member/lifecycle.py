@@ -522,7 +522,7 @@ def _record_after(decision: Decision, directory: Directory, heard: Heard, fence:
     request = decision.recovery.request
     requests = {request}.union(*(state.recoveries for state in states))
     stopped = (state for state in states if state.awaits == request and not state.is_damaged)
-    replaced: set[int] = set()
+    replaced = {directory.origin}  # Only the WAL may have it.
     for state in (directory.state, *stopped):
         replaced |= {state.origin, *state.replaced}
     return Record(tuple(sorted(requests)), tuple(sorted(replaced - {0})), fence)

@@ -228,18 +228,12 @@ _ADVICE = {
         " but {data_dir} may have the only record of that. If so, the other members wait for it,"
         " and it would be repeated once these files are gone. Then go on as follows. {finding}"
     ),
-    Reason.ONLY_WAL: Advice(
-        "The cluster spec requests a recovery ({request}) that may have been carried out already:"
-        " this member has a WAL, but {data_dir}, which would have the record, has no data. Check"
-        " --data-dir, and that its volume is mounted. If it is lost, and you want to restore and"
-        " discard all later writes, stop this member, run {move} and start it again",
-        "its data directory",
-    ),
     Reason.UNRECORDED: Advice(
-        "{data_dir} was restored by hand, or its record of recoveries is damaged. So this member"
-        " cannot tell an old request from a new one, and serves that directory only once it has"
-        " read a cluster spec without any. Remove the request. If you do want the recovery, make"
-        " it again then, with #2 or the next unused number at its end",
+        "{data_dir} was restored by hand, or its record of recoveries is damaged or missing. So"
+        " this member cannot tell an old request from a new one, and serves that directory only"
+        " once it has read a cluster spec without any. Check that its volume is mounted. Remove"
+        " the request. If you do want the recovery, make it again then, with #2 or the next unused"
+        " number at its end",
         "a cluster spec without a request for a recovery",
     ),
     Reason.NOT_STOPPED: Advice(

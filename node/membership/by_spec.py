@@ -265,12 +265,12 @@ def _after_recovery(
 
     Files that have lost their record may be from after the recovery, and have writes that `later`
     has lost since, or from a recovery that it has forgotten. So they are compared with its log,
-    unless they are known to be from before it. The WAL's origins count too, because the database
+    unless they are known to be from before it. The WAL's origin counts too, because the database
     may be missing or an older copy.
     """
     files, origin = directory.state, later.state.origin
     is_usable = directory.can_be_forced or directory.condition is Condition.DIVERGED
-    is_from_after = origin != 0 and origin in (files.origin, *directory.wal_origins)
+    is_from_after = origin != 0 and origin in (files.origin, directory.logged_origin)
     is_requested = recovery is not None and recovery.request not in files.recoveries
     if is_usable and not is_from_after:
         if not is_requested:
@@ -286,13 +286,10 @@ def _after_recovery(
 
 
 def _is_from_before(directory: Directory, later: Description) -> bool:
-    """Whether `later` has replaced the cluster of these files, or knows the recovery that made it.
-
-    A survivor's WAL also has the origin from before its own recovery, which does not count.
-    """
+    """Whether `later` has replaced these files' cluster, or knows the recovery that made it."""
     files = directory.state
-    origins = {files.origin} if files.origin else set(directory.wal_origins) - {0, *files.replaced}
-    if origins & {later.ancestor, *later.replaced}:
+    origins = {files.origin, directory.logged_origin} - {0}
+    if origins and all(later.has_replaced(replace(files, origin=each)) for each in origins):
         return True
     return bool(files.recoveries) and set(files.recoveries) < set(later.recoveries)
 
@@ -342,8 +339,6 @@ def _recover(flags: Flags, recovery: Recovery, directory: Directory, heard: Hear
         return decision(Action.WAIT, Reason.RECOVERING)
     if recovery.request in withdrawn_restores(directory, heard):
         return decision(Action.WAIT, Reason.WITHDRAWN)
-    if recovery.snapshot and directory.has_only_wal:  # The record may be on a late volume.
-        return decision(Action.WAIT, Reason.ONLY_WAL)
     if missing := [name for name in peers if not has_stopped(name)]:
         return decision(Action.WAIT, Reason.NOT_STOPPED, *missing)
     if recovery.snapshot:

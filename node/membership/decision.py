@@ -98,7 +98,6 @@ class Reason(Enum):
     NOT_STOPPED = "not-stopped"
     OLD_SURVIVOR = "old-survivor"
     ONLY_RECORD = "only-record"
-    ONLY_WAL = "only-wal"
     OUTGROWN = "outgrown"
     QUORUM_EXISTS = "quorum-exists"
     RECOVERED = "recovered"

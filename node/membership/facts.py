@@ -99,10 +99,8 @@ class Directory(NamedTuple):
 
     `state` has as much as could be read, and zeros otherwise. `finding` says what is wrong.
     `removed` lists the IDs of former members. With `has_lost_record`, `state.recoveries` may lack
-    requests that were carried out. If the database had no origin when it was opened,
-    `logged_origin` is the one in the WAL, if any, which may not be committed. `wal_origins` are
-    those that the WAL alone allows (`publish.origins_in`), or none if it cannot say. With
-    `has_only_wal`, there is a WAL in --wal-dir, but no `member` folder.
+    requests that were carried out. `logged_origin` is the origin that the WAL had when it was
+    opened (`publish.origin_in`).
     """
 
     condition: Condition
@@ -111,8 +109,6 @@ class Directory(NamedTuple):
     removed: Collection[int] = ()
     has_lost_record: bool = False
     logged_origin: int = 0
-    wal_origins: Collection[int] = ()
-    has_only_wal: bool = False
 
     @property
     def origin(self) -> int:

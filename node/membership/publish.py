@@ -13,7 +13,6 @@ from esker.node.apply.requests import decode, is_of_type
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
-from esker.node.storage.bootstrap import FIRST_INDEX
 from esker.raft.core.types import NONE, Entry, EntryType
 from esker.raft.core.versions import PROTOCOL_VERSION
 from esker.raft.wal.replay import WalState
@@ -23,20 +22,13 @@ log = logging.getLogger("esker.member")
 _RETRY_SECONDS = 0.05
 
 
-def first_origin(entries: Iterable[Entry]) -> int:
-    """The origin that `entries` would give a cluster without one, or 0."""
-    return next(_stamps_in(entries), 0)
+def origin_in(wal: WalState) -> int:
+    """The cluster's origin according to the WAL alone, or 0. Its entry may not be committed.
 
-
-def origins_in(wal: WalState) -> frozenset[int]:
-    """Every origin that the cluster can have had since the WAL's last snapshot marker.
-
-    A forced cluster takes a new origin from some later entry, and the WAL does not say which. So
-    all stamps count; being random, they match no other cluster. The result has 0 if the cluster had
-    no origin at the marker, and is empty if the marker does not say.
+    It may be wrong if a build before 0.2.0 wrote the marker, or forced the cluster since.
+    Raises ValueError if this version cannot decode a publication.
     """
-    origin = 0 if wal.snapshot.index <= FIRST_INDEX else context_of(wal.snapshot).origin
-    return frozenset() if origin is None else frozenset([origin, *_stamps_in(wal.entries)])
+    return context_of(wal.snapshot).origin or next(_stamps_in(wal.entries), 0)
 
 
 def _stamps_in(entries: Iterable[Entry]) -> Iterator[int]:

@@ -225,7 +225,9 @@ class Adoption:
             applier.members.adopt(
                 found.cluster, found.members, found.removed, found.progress.last, origin
             )
-            first = Snapshot(found.progress.last_index + 1, term, applier.members.conf_state)
+            index = found.progress.last_index + 1
+            context = applier.lineage.encode_context(index, origin)
+            first = Snapshot(index, term, applier.members.conf_state, context)
             backend.end_entries(first.index, first.term)
         log.info(
             "converted etcd's database",

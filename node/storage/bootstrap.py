@@ -18,7 +18,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 import msgpack
@@ -68,6 +68,7 @@ class MemberIdentity(NamedTuple):
     members, as (ID, peer URLs), and their origin, and count until the first snapshot arrives.
     `source` is the digest of the snapshot that the cluster was restored from, if any. `floor` is
     how far the peers had come when this directory was created (`raft.core.config.Config.floor`).
+    `recoveries` are the requests of the cluster spec that the cluster had carried out by then.
     """
 
     member_id: int
@@ -77,6 +78,7 @@ class MemberIdentity(NamedTuple):
     source: str = ""
     floor: Position = Position()
     origin: int = 0
+    recoveries: Sequence[str] = ()
 
     @property
     def is_restored(self) -> bool:
@@ -92,6 +94,7 @@ class MemberIdentity(NamedTuple):
         try:
             stored = {**cls._field_defaults, **msgpack.unpackb(data)}
             stored["floor"] = Position(*stored["floor"])
+            stored["recoveries"] = tuple(stored["recoveries"])
             return cls(*(stored[name] for name in cls._fields))
         except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
             raise BootstrapError(f"cannot read the WAL's metadata: {error}") from error
@@ -199,14 +202,15 @@ async def open_data(
     joining: MemberIdentity | None,
     source: str = "",
     floor: Position = Position(),
+    recoveries: Sequence[str] = (),
 ) -> Opened:
     """Open this member's data directory, creating it if needed.
 
     Raises BootstrapError, CorruptWal or OSError, without losing any data.
 
     `joining` is this member's identity in a running cluster. `source` is the digest of the snapshot
-    that a new cluster is restored from. For `floor`, see `MemberIdentity`. All three are ignored if
-    a WAL exists.
+    that a new cluster is restored from. For `floor` and `recoveries`, see `MemberIdentity`. All
+    four are ignored if a WAL exists.
 
     The caller must hold `lock_member` if another process might use the directory.
     """
@@ -215,7 +219,9 @@ async def open_data(
         return await reopen_data(config, opener)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    return _create(config, opener, directories, joining, source=source, floor=floor)
+    return _create(
+        config, opener, directories, joining, source=source, floor=floor, recoveries=recoveries
+    )
 
 
 def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
@@ -266,6 +272,7 @@ def _create(
     *,
     source: str,
     floor: Position,
+    recoveries: Sequence[str],
 ) -> Opened:
     disk = opener.disk
     backend = _open_unused(opener, directories)
@@ -275,7 +282,7 @@ def _create(
         state = WalState(identity.pack(), HardState(), Snapshot(), [])
     else:
         identity, first = _write_initial_state(config, backend, source)
-        identity = identity._replace(floor=floor)
+        identity = identity._replace(floor=floor, recoveries=recoveries)
         # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
         backend.close()
         backend = opener.backend(directories.backend)

@@ -19,9 +19,10 @@ from collections.abc import Sequence
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import Members
 from esker.node.apply.requests import is_of_type
-from esker.raft.core.types import Entry, EntryType
+from esker.raft.core.types import Entry, EntryType, Snapshot
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.wal import Wal
 
@@ -43,6 +44,7 @@ def force_new_cluster(
     between, the member still belongs to the old cluster and must be started with the flag again.
     """
     state = _drop_member_changes(wal, state, backend.applied()[0], members.origin)
+    state = _drop_origin(wal, state, backend, members)
     others = [member.ID for member in members.list() if own != member.ID]
     members.keep_only(own, urls)
     backend.end_entries(*backend.applied())
@@ -74,3 +76,19 @@ def _drop_member_changes(wal: Wal, state: WalState, applied: int, origin: int) -
     if changed:
         wal.append(None, entries[changed[0] :], None, sync=True)
     return state._replace(entries=entries)
+
+
+def _drop_origin(wal: Wal, state: WalState, backend: LmdbBackend, members: Members) -> WalState:
+    """Write a snapshot marker without an origin at the last applied entry.
+
+    The WAL then no longer passes for the old cluster's, and takes its origin from the next
+    publication, as the database does (`node.membership.publish.origin_in`).
+    """
+    index, term = backend.applied()
+    lineage = Lineage(backend)
+    lineage.restore()
+    marker = Snapshot(index, term, members.conf_state, lineage.encode_context(index, origin=0))
+    hard_state = state.hard_state._replace(commit=max(state.hard_state.commit, index))
+    wal.append(hard_state, [], marker, sync=True)
+    entries = [entry for entry in state.entries if entry.index > index]
+    return state._replace(hard_state=hard_state, snapshot=marker, entries=entries)

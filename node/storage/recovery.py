@@ -8,6 +8,8 @@
 A request is recorded once its result is built, so an earlier crash repeats the recovery. A survivor
 that has already written the fence first waits for the operator to delete it. A crash just after the
 record can leave a restore without its WAL; the members then wait for a new request.
+
+A new WAL notes the recorded requests too, so a member can tell if its record has gone missing.
 """
 
 from __future__ import annotations
@@ -184,8 +186,13 @@ class StagedRestore:
             raise RestoreError(str(error) or type(error).__name__) from error
         return path
 
-    def build(self, path: str, seen_revision: int, advance: Advance) -> None:
-        """Restore the snapshot at `path`, well above the old cluster's revision. Blocks."""
+    def build(
+        self, path: str, seen_revision: int, requests: Sequence[str], advance: Advance
+    ) -> None:
+        """Restore the snapshot at `path`, well above the old cluster's revision. Blocks.
+
+        `requests` are those that its record will have.
+        """
         config, found = self._config, digests(path)
         if found is None or found[0] != found[1]:
             raise RestoreError(f"{path} is not a complete snapshot: its SHA-256 digest is wrong")
@@ -202,6 +209,7 @@ class StagedRestore:
             initial_advertise_peer_urls=",".join(urls),
             bump_revision=SAFE_BUMP,  # Clients keep running through such a restore.
             seen_revision=seen_revision,
+            recoveries=requests,
             advance=advance,
         )
 

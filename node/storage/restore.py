@@ -16,7 +16,7 @@ import hashlib
 import os
 import shutil
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -85,14 +85,15 @@ def restore_snapshot(
     initial_advertise_peer_urls: str,
     bump_revision: int = 0,
     seen_revision: int = 0,
+    recoveries: Sequence[str] = (),
     advance: Advance = lambda done, left: None,
 ) -> None:
     """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
     starts that far above the snapshot's revision and `seen_revision`, and all older ones are
-    compacted. `advance` reports progress while an etcd file is converted. On RestoreError or
-    OSError, `data_dir` is unchanged.
+    compacted. For `recoveries`, see `MemberIdentity`. `advance` reports progress while an etcd file
+    is converted. On RestoreError or OSError, `data_dir` is unchanged.
     """
     # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
     building = os.path.join(data_dir, BUILDING)
@@ -118,7 +119,7 @@ def restore_snapshot(
         if bump_revision:
             with open_tables(directories.backend) as (environment, tables):
                 _bump_revision(environment, tables, bump_revision, seen_revision)
-        asyncio.run(bootstrap(config, _digest(path, bump_revision)))
+        asyncio.run(bootstrap(config, _digest(path, bump_revision), recoveries))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
         raise RestoreError(str(error)) from error
@@ -258,8 +259,8 @@ def _digest(path: str, bump_revision: int) -> str:
     return f"{digest}+{bump_revision}" if bump_revision else digest
 
 
-async def bootstrap(config: NodeConfig, source: str) -> None:
+async def bootstrap(config: NodeConfig, source: str, recoveries: Sequence[str] = ()) -> None:
     """Write the new cluster's initial state to the copied database, and create the WAL."""
-    opened = await open_data(config, OPENER, joining=None, source=source)
+    opened = await open_data(config, OPENER, joining=None, source=source, recoveries=recoveries)
     opened.wal.close()
     opened.backend.close()

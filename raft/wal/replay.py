@@ -176,7 +176,12 @@ class Replay:
             raise Damage(record.offset, f"a record of kind {record.kind}", torn=False)
 
     def _adopt(self, marker: Snapshot) -> None:
-        """Start the log after a committed marker, unless it already starts later."""
+        """Start the log after a committed marker, unless it already starts later.
+
+        Of two markers at one index, the later one counts, because it may have a new context.
+        """
+        if marker.index == self.snapshot.index:
+            self.snapshot = marker
         if marker.index <= self.snapshot.index:
             return
         self._add_waiting(needed_from=marker.index)

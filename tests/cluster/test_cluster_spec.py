@@ -9,7 +9,7 @@ import ssl
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
@@ -754,7 +754,7 @@ WHERE_THE_ORIGIN_IS = pytest.mark.parametrize(
 def test_lost_writes_are_kept_by_a_wal_that_the_recovered_copies_have_replaced(
     new_cluster: NewCluster, recovery: str, snapshot_count: int
 ) -> None:
-    """Only its origin shows that the request does not cover it. A survivor's WAL may have two."""
+    """Only its origin shows that the request does not cover it."""
     *copied, current = cluster = new_cluster(3, snapshot_count=snapshot_count)
     wal = current.directory / "wal"
     current.flags["wal-dir"] = str(wal)
@@ -781,27 +781,67 @@ def test_lost_writes_are_kept_by_a_wal_that_the_recovered_copies_have_replaced(
     assert f"and {wal} may hold the only copy" in current.log_tail(1)
 
 
-@pytest.mark.parametrize("kept", ["WAL", "database"])
-def test_lost_writes_are_kept_when_old_copies_repeat_a_restore(manage, kept: str) -> None:
-    """The second restore has not replaced the cluster of the first, so it does not cover these."""
-    managed = manage(3)
+def lose_the_record(managed: Managed, recover: Callable[[], object], *lost: str) -> None:
+    """Recover and write. Then put all members but the last back to their copies from before. The
+    last one stays down, and loses its record and the `lost` folders.
+    """
     *copied, current = cluster = managed.cluster
     copy_directories(*copied)
     cluster.start()
-    managed.restore()
+    recover()
     for _ in range(2):
         current.client.put(b"history", b"real")
     kill_together(*copied)
     current.stop()
     (current.data_dir / "member/RECOVERIES").unlink()
-    shutil.rmtree(current.data_dir / ("member/backend" if kept == "WAL" else "member/wal"))
+    for folder in lost:
+        shutil.rmtree(current.data_dir / "member" / folder)
+    current.allowed_exits.add(1)
     for member in copied:
         start_from_copy(member)
-    current.allowed_exits.add(1)
+
+
+@pytest.mark.parametrize("lost", [(), ("backend",)], ids=["intact", "only a WAL"])
+def test_a_wal_from_after_a_restore_keeps_old_copies_from_repeating_it(
+    manage, lost: tuple[str, ...]
+) -> None:
+    managed = manage(3)
+    first, _, current = cluster = managed.cluster
+    lose_the_record(managed, managed.restore, *lost)
+    current.start()
+    says(current, "Remove the request")
+    says(first, "n3 has not stopped")
+    assert [member.log().count("moved the old files aside") for member in cluster] == [1, 1, 1]
+
+
+def test_lost_writes_are_kept_by_a_database_when_old_copies_repeat_a_restore(manage) -> None:
+    """The second restore has not replaced the cluster of the first, so it does not cover these."""
+    managed = manage(3)
+    current = managed.cluster[-1]
+    lose_the_record(managed, managed.restore, "wal")
     current.start()
     assert current.wait_exit() == 1
     assert "may hold the only copy" in current.log_tail(1)
     assert current.log().count("moved the old files aside") == 1, "only for the first restore"
+
+
+def test_lost_writes_are_kept_by_a_former_survivor_that_has_only_its_wal(manage) -> None:
+    """That WAL began in the cluster that both recoveries have replaced."""
+    managed = manage(3)
+    first, second, current = cluster = managed.cluster
+
+    def recover() -> None:
+        managed.specify(survivor=current.name)
+        wait_recovered(cluster, "survivor: n3")
+
+    lose_the_record(managed, recover, "backend")
+    managed.specify(survivor=first.name)
+    says(first, "forced a new one-member cluster")
+    second.wait_healthy(60)
+    current.start()
+    assert current.wait_exit() == 1
+    assert "may hold the only copy" in current.log_tail(1)
+    assert "moved the old files aside" not in current.log()
 
 
 @pytest.mark.parametrize("is_late", [True, False], ids=["late", "lost"])
@@ -809,20 +849,19 @@ def test_a_wal_without_its_data_directory_does_not_repeat_a_restore(
     new_cluster: NewCluster, tmp_path: Path, is_late: bool
 ) -> None:
     managed = Managed(new_cluster(1, wal_dir=tmp_path / "wal"), 1)
-    member, snapshot = managed.cluster[0], managed.restore()
+    member, request = managed.cluster[0], str(managed.restore())
     member.client.put(b"history", b"later")
     member.stop()
     volume = member.data_dir.rename(member.directory / "volume")
     member.start()
-    says(member, "may have been carried out")
+    says(member, "Remove the request")
     if is_late:
         member.data_dir.mkdir(exist_ok=True)
         (volume / "member").rename(member.data_dir / "member")
     else:
-        member.stop()
-        follow(says(member, "may have been carried out"), "mv")
-        member.start()
-    wait_recovered(managed.cluster, str(snapshot))
+        request += "#2"
+        managed.specify(restore=request)
+    wait_recovered(managed.cluster, request)
     assert value_of(member, b"history") == (b"later" if is_late else None)
 
 
@@ -845,6 +884,7 @@ def test_a_survivor_does_not_take_its_origin_from_the_old_cluster(manage) -> Non
     survivor.start()
     says(survivor, "forced a new one-member cluster")
     wait_recovered(cluster.start(), "survivor: n3")
+    assert [value_of(member, b"history") for member in cluster] == [None] * 3
 
 
 @WHERE_THE_ORIGIN_IS
@@ -861,17 +901,37 @@ def test_a_restore_replaces_a_wal_from_before_it(manage, snapshot_count: int) ->
     assert all((member.data_dir / "member/wal.damaged-1").exists() for member in damaged)
 
 
+def test_a_restore_from_another_cluster_replaces_members_that_have_only_wals(manage) -> None:
+    """The snapshot does not name their cluster, so the first member's WAL must."""
+    managed = manage(3)
+    cluster, snapshot = managed.cluster, save(managed.cluster[0])
+    kill_together(*cluster)
+    for member in cluster:
+        member.wipe()
+    cluster.start()
+    cluster[0].client.put(b"history", b"new")
+    cluster.wait_same_history()
+    kill_together(*cluster)
+    for member in cluster:
+        shutil.rmtree(member.data_dir / "member/backend")
+    managed.specify(restore=snapshot)
+    wait_recovered(cluster.start(), str(snapshot))
+    assert [value_of(member, b"history") for member in cluster] == [None] * 3
+
+
 @pytest.mark.parametrize("lost", ["backend", "wal"])
 def test_a_second_restore_replaces_members_that_are_all_damaged(manage, lost: str) -> None:
     """A snapshot names only the first ancestor, so their records must show that they are older."""
     managed = manage(3)
     cluster, again = managed.cluster, f"{managed.restore()}#2"
+    cluster[0].client.put(b"history", b"later")
     kill_together(*cluster)
     cluster[0].wipe()
     for member in cluster[1:]:
         shutil.rmtree(member.data_dir / "member" / lost)
     managed.specify(restore=again)
     wait_recovered(cluster.start(), again)
+    assert [value_of(member, b"history") for member in cluster] == [None] * 3
 
 
 def test_lost_writes_are_kept_by_a_wal_that_starts_before_the_copies_have_a_leader(
@@ -1311,7 +1371,7 @@ def test_a_member_that_has_seen_only_its_wal_founds_no_cluster(manage, tmp_path:
     member.wipe()
     managed.specify(restore=member.directory / "missing.db")
     member.start()
-    says(member, "waiting for its data directory")
+    says(member, "cannot restore")
     (tmp_path / "wal").rename(tmp_path / "moved")
     managed.specify()
     says(member, "was emptied")

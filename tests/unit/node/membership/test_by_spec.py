@@ -195,11 +195,12 @@ def test_an_empty_survivor_does_not_call_a_later_recovery_more_recent() -> None:
     assert (decision.reason, list(decision.peers)) == (Reason.OLD_SURVIVOR, ["n3"])
 
 
-def only_a_wal(*origins: int, **record: Any) -> Directory:
-    return files("n2", "damaged", origin=0, **record)._replace(wal_origins=origins)
+def with_wal(origin: int, directory: Directory) -> Directory:
+    return directory._replace(logged_origin=origin)
 
 
-FORGOTTEN = {"recoveries": ["survivor: n2"], "replaced": [ORIGIN]}
+def only_a_wal(origin: int) -> Directory:
+    return with_wal(origin, files("n2", "damaged", origin=0))
 
 
 @pytest.mark.parametrize(("term", "is_conflicting"), [(2, False), (4, True)])
@@ -209,12 +210,16 @@ FORGOTTEN = {"recoveries": ["survivor: n2"], "replaced": [ORIGIN]}
         pytest.param(files("n2", origin=5, member=8), None, True, id="only the record is lost"),
         pytest.param(files("n2", origin=5, member=8), RESTORE, True, id="the same, requested"),
         pytest.param(only_a_wal(ORIGIN), None, True, id="a WAL, and no request"),
-        pytest.param(only_a_wal(), RESTORE, True, id="a WAL that does not say"),
+        pytest.param(only_a_wal(0), RESTORE, True, id="a WAL that does not say"),
         pytest.param(only_a_wal(5), RESTORE, True, id="a WAL from after"),
-        pytest.param(only_a_wal(ORIGIN, 5), RESTORE, True, id="the survivor's WAL"),
-        pytest.param(files("n2")._replace(wal_origins=[5]), RESTORE, True, id="an old database"),
+        pytest.param(with_wal(5, files("n2")), RESTORE, True, id="an old database"),
         pytest.param(only_a_wal(6), RESTORE, True, id="a WAL from a forgotten recovery"),
-        pytest.param(only_a_wal(ORIGIN, 6, **FORGOTTEN), RESTORE, True, id="its survivor's WAL"),
+        pytest.param(
+            with_wal(6, files("n2", "damaged", origin=ORIGIN)),
+            RESTORE,
+            True,
+            id="the same, with an old database",
+        ),
         pytest.param(files("n2", "damaged", origin=6), RESTORE, True, id="a database from one"),
         pytest.param(files("n2", "damaged", origin=ORIGIN), None, False, id="one from before"),
         pytest.param(only_a_wal(ORIGIN), RESTORE, False, id="a WAL from before"),

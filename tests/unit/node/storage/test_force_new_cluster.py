@@ -9,10 +9,14 @@ from pathlib import Path
 import pytest
 
 from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import Member
+from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import ChangeKind, MemberChange, Members, encode_change, first_members
+from esker.node.apply.requests import encode
 from esker.node.apply.schema import TABLES
 from esker.node.config.load import load
+from esker.node.membership.publish import origin_in
 from esker.node.storage.bootstrap import (
     BootstrapError,
     Opened,
@@ -25,7 +29,7 @@ from esker.raft.core.conf_change import (
     ConfChangeType,
     encode_conf_change,
 )
-from esker.raft.core.types import ConfState, Entry, EntryType, HardState
+from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 
@@ -86,6 +90,28 @@ async def test_whole_log_is_kept_except_membership_changes(tmp_path: Path) -> No
     assert members.is_removed(C)
     assert again.identity == first.identity
     close(again)
+
+
+@pytest.mark.parametrize("has_marker", [False, True])
+async def test_the_wal_loses_the_old_origin(tmp_path: Path, has_marker: bool) -> None:
+    first = await opened(tmp_path)
+    requests = [MemberAttributesRequest(OWN, "a", origin=origin) for origin in (77, 78)]
+    log = [Entry(1, index, data=encode(index, each)) for index, each in enumerate(requests, 2)]
+    first.wal.append(HardState(1, B, 2 if has_marker else 1), log, None, sync=True)
+    if has_marker:
+        context = Lineage(first.backend).encode_context(2, origin=77)
+        first.wal.append(None, [], Snapshot(2, 1, context=context), sync=True)
+    members = Members(first.backend)
+    members.restore()
+    members.publish(requests[0])
+    first.backend.end_entries(2, 1)
+    close(first)
+    origins = []
+    for flags in ([], ["--force-new-cluster"], []):
+        member = await opened(tmp_path, *flags)
+        origins.append(origin_in(member.wal_state))
+        close(member)
+    assert origins == [77, 0, 0]
 
 
 async def test_a_learner_becomes_the_voter_and_nothing_happens_twice(tmp_path: Path) -> None:

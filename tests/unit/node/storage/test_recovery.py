@@ -80,6 +80,6 @@ def test_staging_does_not_recreate_a_directory_that_was_moved_away(tmp_path: Pat
     snapshot.write_bytes(page + hashlib.sha256(page).digest())
     staged = StagedRestore(load([f"--data-dir={tmp_path / 'data'}"], {}))
     with pytest.raises(RestoreError) as raised:
-        staged.build(str(snapshot), 0, lambda done, left: None)
+        staged.build(str(snapshot), 0, (), lambda done, left: None)
     assert not (tmp_path / "data").exists()
     assert "is gone" in str(raised.value)

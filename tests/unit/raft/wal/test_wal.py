@@ -115,6 +115,15 @@ def test_a_marker_starts_the_log_after_it(disk: FaultyDisk) -> None:
     assert reopen(disk)[1] == WalState(b"meta", HardState(1, 1, 4), marker, entries(4, 5))
 
 
+def test_a_marker_at_the_same_index_replaces_the_earlier_one(disk: FaultyDisk) -> None:
+    wal, marker = create(disk), Snapshot(3, 1, context=b"new")
+    wal.append(HardState(1, 1, 4), entries(1, 5), None, sync=True)
+    wal.append(None, [], Snapshot(3, 1, context=b"old"), sync=True)
+    wal.append(None, [], marker, sync=True)
+    wal.close()
+    assert reopen(disk)[1] == WalState(b"meta", HardState(1, 1, 4), marker, entries(4, 5))
+
+
 def test_entries_that_a_marker_covers_are_not_decoded(
     disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
