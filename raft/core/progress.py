@@ -124,12 +124,13 @@ class Progress:
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
         """Move `next` back towards `hint` after the peer rejected an append following `rejected`.
 
-        Returns False, changing nothing, if the rejection is stale: in REPLICATE, if the peer has
-        since acknowledged that index; in PROBE, if it is not for the latest append.
+        Returns False, changing nothing, if the peer has acknowledged that index. Either the
+        rejection is stale, or the peer has lost the entry and would reject every retry at once.
+        In PROBE, a rejection is also stale if it is not for the latest append.
         """
+        if rejected <= self.match:
+            return False
         if self.state == ProgressState.REPLICATE:
-            if rejected <= self.match:
-                return False
             self.next = self.match + 1
         else:
             if self.next - 1 != rejected:
