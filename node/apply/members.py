@@ -44,6 +44,7 @@ from esker.node.apply.schema import (
     ORIGIN,
     REPAIR,
     RESTORED_AT,
+    RESTORED_FOR,
     ROOT,
     STARTED_AT,
     UINT64_MAX,
@@ -174,7 +175,7 @@ def past_rows(rows: Mapping[bytes, bytes], members: Mapping[bytes, bytes]) -> di
     if FORMER_URLS in rows and ORIGIN not in rows:  # It was recovered, and has not run since.
         return {key: rows[key] for key in (ANCESTOR, FORMER_URLS, ROOT) if key in rows}
     past, urls = inherited_rows(rows), urls_of(map(_DECODE_MEMBER, members.values()))
-    earlier = _DECODE_URLS(rows[FORMER_URLS]) if FORMER_URLS in rows else []
+    earlier = _DECODE_STRINGS(rows[FORMER_URLS]) if FORMER_URLS in rows else []
     past[FORMER_URLS] = _ENCODE(sorted(urls | past_at(urls, earlier)))
     if members:
         past.setdefault(ROOT, id_key(new_id((key.hex() for key in members), "", "root")))
@@ -200,6 +201,7 @@ class Members:
     - `started_at`: when the member at each peer URL last published itself, as by `new_origin`, or
       NOT_STARTED if it has been moved there since. An older build records nothing. With the
       previous two, it reveals a recovery on members that joined after the snapshot.
+    - `restored_for`: if the cluster spec requested the restore, that request and the earlier ones.
     - `adopted`: the (term, index) at which it took over from etcd, or None.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
@@ -219,6 +221,7 @@ class Members:
         self.root = 0
         self.restored_at: dict[str, int] = {}
         self.started_at: dict[str, int] = {}
+        self.restored_for: builtins.list[str] = []
         self.adopted: tuple[int, int] | None = None
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
@@ -242,10 +245,11 @@ class Members:
         self.cluster_id = self._read(CLUSTER_ID, member_id_of, 0)
         self.origin = self._read(ORIGIN, member_id_of, 0)
         self.ancestor = self._read(ANCESTOR, member_id_of, 0)
-        self.former_urls = self._read(FORMER_URLS, _DECODE_URLS, [])
+        self.former_urls = self._read(FORMER_URLS, _DECODE_STRINGS, [])
         self.root = self._read(ROOT, member_id_of, 0)
         self.restored_at = self._read(RESTORED_AT, _DECODE_TIMES, {})
         self.started_at = self._read(STARTED_AT, _DECODE_TIMES, {})
+        self.restored_for = self._read(RESTORED_FOR, _DECODE_STRINGS, [])
         self.adopted = self._read(ADOPTED, _DECODE_ENTRY_ID, None)
         self._versions = self._read(VERSIONS, _DECODE_VERSIONS, {})
         repairs = {
@@ -514,7 +518,7 @@ def _as_listed(members: Members, member: Member) -> Member:
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
-_DECODE_URLS = msgspec.msgpack.Decoder(list[str]).decode
+_DECODE_STRINGS = msgspec.msgpack.Decoder(list[str]).decode
 _DECODE_ENTRY_ID = msgspec.msgpack.Decoder(tuple[int, int]).decode
 _DECODE_TIMES = msgspec.msgpack.Decoder(dict[str, int]).decode
 _DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
@@ -186,7 +186,8 @@ class DataDirectory:
             return await self._read_damaged(str(error))
         identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
         found = self._builder.directory_of(loaded)
-        found = found._replace(has_lost_record=self._has_forgotten(identity))
+        noted = [*identity.recoveries, *loaded.replica.applier.members.restored_for]
+        found = found._replace(has_lost_record=self._has_forgotten(noted))
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
         if identity.is_restored and is_unused(wal_state):
@@ -212,10 +213,10 @@ class DataDirectory:
         recovery = self._recovery
         return None if recovery and recovery.request in self._recoveries.done.requests else recovery
 
-    def _has_forgotten(self, identity: MemberIdentity) -> bool:
-        """Whether the WAL is from after the spec's recovery, although the record lacks that."""
+    def _has_forgotten(self, noted: Sequence[str]) -> bool:
+        """Whether the spec's request is `noted` in the WAL or the database, but not recorded."""
         recovery = self._pending_recovery()
-        return recovery is not None and recovery.request in identity.recoveries
+        return recovery is not None and recovery.request in noted
 
     async def _read_etcd(self) -> Directory:
         etcd = self._etcd = await asyncio.to_thread(self._adoption.read)
@@ -242,7 +243,8 @@ class DataDirectory:
                 f"{paths.backend} contains a database at index {state.index}, but there is no WAL"
                 f" in {paths.wal}"
             )
-            return Directory(Condition.DAMAGED, state, finding)
+            has_forgotten = self._has_forgotten(state.recoveries)
+            return Directory(Condition.DAMAGED, state, finding, has_lost_record=has_forgotten)
         if self._damaged.suffixes():
             finding = f"{paths.member} holds only the files that an earlier repair has moved aside"
             return Directory(Condition.DAMAGED, finding=finding)
@@ -261,12 +263,14 @@ class DataDirectory:
         state.cluster, state.lineage = members.cluster_id, lineage.summary()
         own = (each.ID for each in state.members if each.name == self._config.name)
         state.member = next(own, 0)
+        if state.index > FIRST_INDEX:  # Otherwise a crash may have interrupted the restore.
+            state.recoveries = members.restored_for
         return state
 
     async def _read_damaged(self, finding: str) -> Directory:
         """Whose files these are, according to those that are intact."""
         state, disk, path = Description(0, []), self._seams.disk, self._paths.wal
-        origin, has_forgotten = 0, False
+        origin = 0
         with suppress(CorruptionError):
             state = await self._read_database()
         with suppress(CorruptWal, FileNotFoundError):
@@ -274,7 +278,9 @@ class DataDirectory:
             identity = MemberIdentity.unpack(wal.metadata)
             state.cluster, state.member = identity.cluster_id, identity.member_id
             state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
-            origin, has_forgotten = origin_in(wal), self._has_forgotten(identity)
+            state.recoveries = [*state.recoveries, *identity.recoveries]
+            origin = origin_in(wal)
+        has_forgotten = self._has_forgotten(state.recoveries)
         return Directory(
             Condition.DAMAGED, state, finding, has_lost_record=has_forgotten, logged_origin=origin
         )

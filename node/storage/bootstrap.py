@@ -202,15 +202,14 @@ async def open_data(
     joining: MemberIdentity | None,
     source: str = "",
     floor: Position = Position(),
-    recoveries: Sequence[str] = (),
 ) -> Opened:
     """Open this member's data directory, creating it if needed.
 
     Raises BootstrapError, CorruptWal or OSError, without losing any data.
 
     `joining` is this member's identity in a running cluster. `source` is the digest of the snapshot
-    that a new cluster is restored from. For `floor` and `recoveries`, see `MemberIdentity`. All
-    four are ignored if a WAL exists.
+    that a new cluster is restored from. For `floor`, see `MemberIdentity`. All three are ignored if
+    a WAL exists.
 
     The caller must hold `lock_member` if another process might use the directory.
     """
@@ -219,9 +218,7 @@ async def open_data(
         return await reopen_data(config, opener)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    return _create(
-        config, opener, directories, joining, source=source, floor=floor, recoveries=recoveries
-    )
+    return _create(config, opener, directories, joining, source=source, floor=floor)
 
 
 def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
@@ -272,7 +269,6 @@ def _create(
     *,
     source: str,
     floor: Position,
-    recoveries: Sequence[str],
 ) -> Opened:
     disk = opener.disk
     backend = _open_unused(opener, directories)
@@ -282,7 +278,7 @@ def _create(
         state = WalState(identity.pack(), HardState(), Snapshot(), [])
     else:
         identity, first = _write_initial_state(config, backend, source)
-        identity = identity._replace(floor=floor, recoveries=recoveries)
+        identity = identity._replace(floor=floor)
         # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
         backend.close()
         backend = opener.backend(directories.backend)
@@ -312,7 +308,9 @@ def _write_initial_state(
         )
     own = sorted(config.initial_cluster[config.name])
     member_id = next(member.ID for member in first if member.peerURLs == own)
-    identity = MemberIdentity(member_id, members.cluster_id, token, [], source)
+    identity = MemberIdentity(
+        member_id, members.cluster_id, token, [], source, recoveries=tuple(members.restored_for)
+    )
     conf_state = ConfState(voters=tuple(member.ID for member in first))
     snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, conf_state)
     return identity, WalState(identity.pack(), HardState(FIRST_TERM, 0, FIRST_INDEX), snapshot, [])

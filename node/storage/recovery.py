@@ -9,7 +9,8 @@ A request is recorded once its result is built, so an earlier crash repeats the 
 that has already written the fence first waits for the operator to delete it. A crash just after the
 record can leave a restore without its WAL; the members then wait for a new request.
 
-A new WAL notes the recorded requests too, so a member can tell if its record has gone missing.
+A restored database and a new WAL note the requests too, so a member that still has either one can
+tell if its record has gone missing.
 """
 
 from __future__ import annotations
@@ -209,7 +210,7 @@ class StagedRestore:
             initial_advertise_peer_urls=",".join(urls),
             bump_revision=SAFE_BUMP,  # Clients keep running through such a restore.
             seen_revision=seen_revision,
-            recoveries=requests,
+            requests=requests,
             advance=advance,
         )
 

@@ -21,6 +21,7 @@ from itertools import islice
 from typing import Any
 
 import lmdb
+import msgspec
 
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import MvccError
@@ -47,6 +48,7 @@ from esker.node.apply.schema import (
     FIRST,
     MEMBERS,
     MEMBERS_REMOVED,
+    RESTORED_FOR,
     TABLES,
 )
 from esker.node.config.load import ConfigError, load
@@ -85,15 +87,15 @@ def restore_snapshot(
     initial_advertise_peer_urls: str,
     bump_revision: int = 0,
     seen_revision: int = 0,
-    recoveries: Sequence[str] = (),
+    requests: Sequence[str] = (),
     advance: Advance = lambda done, left: None,
 ) -> None:
     """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
     starts that far above the snapshot's revision and `seen_revision`, and all older ones are
-    compacted. For `recoveries`, see `MemberIdentity`. `advance` reports progress while an etcd file
-    is converted. On RestoreError or OSError, `data_dir` is unchanged.
+    compacted. For `requests`, see `Members.restored_for`. `advance` reports progress while an etcd
+    file is converted. On RestoreError or OSError, `data_dir` is unchanged.
     """
     # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
     building = os.path.join(data_dir, BUILDING)
@@ -116,10 +118,13 @@ def restore_snapshot(
     shutil.rmtree(building, ignore_errors=True)
     try:
         copy_database(path, directories.backend, advance)
-        if bump_revision:
-            with open_tables(directories.backend) as (environment, tables):
+        with open_tables(directories.backend) as (environment, tables):
+            if bump_revision:
                 _bump_revision(environment, tables, bump_revision, seen_revision)
-        asyncio.run(bootstrap(config, _digest(path, bump_revision), recoveries))
+            if requests:
+                with tables.transaction() as writes:
+                    writes.write(CLUSTER, {RESTORED_FOR: msgspec.msgpack.encode(requests)})
+        asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
         raise RestoreError(str(error)) from error
@@ -259,8 +264,8 @@ def _digest(path: str, bump_revision: int) -> str:
     return f"{digest}+{bump_revision}" if bump_revision else digest
 
 
-async def bootstrap(config: NodeConfig, source: str, recoveries: Sequence[str] = ()) -> None:
+async def bootstrap(config: NodeConfig, source: str) -> None:
     """Write the new cluster's initial state to the copied database, and create the WAL."""
-    opened = await open_data(config, OPENER, joining=None, source=source, recoveries=recoveries)
+    opened = await open_data(config, OPENER, joining=None, source=source)
     opened.wal.close()
     opened.backend.close()

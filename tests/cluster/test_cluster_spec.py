@@ -781,11 +781,14 @@ def test_lost_writes_are_kept_by_a_wal_that_the_recovered_copies_have_replaced(
     assert f"and {wal} may hold the only copy" in current.log_tail(1)
 
 
-def lose_the_record(managed: Managed, recover: Callable[[], object], *lost: str) -> None:
-    """Recover and write. Then put all members but the last back to their copies from before. The
-    last one stays down, and loses its record and the `lost` folders.
+def lose_the_record(
+    managed: Managed, current: Member, recover: Callable[[], object], *lost: str
+) -> None:
+    """Recover and write. Then put all members but `current` back to their copies from before.
+    `current` stays down, and loses its record and the `lost` folders.
     """
-    *copied, current = cluster = managed.cluster
+    cluster = managed.cluster
+    copied = [member for member in cluster if member is not current]
     copy_directories(*copied)
     cluster.start()
     recover()
@@ -801,24 +804,34 @@ def lose_the_record(managed: Managed, recover: Callable[[], object], *lost: str)
         start_from_copy(member)
 
 
-@pytest.mark.parametrize("lost", [(), ("backend",)], ids=["intact", "only a WAL"])
-def test_a_wal_from_after_a_restore_keeps_old_copies_from_repeating_it(
-    manage, lost: tuple[str, ...]
+@pytest.mark.parametrize("name", ["n1", "n3"], ids=["restorer", "joiner"])
+@pytest.mark.parametrize(
+    "lost", [(), ("backend",), ("wal",)], ids=["intact", "only a WAL", "only a database"]
+)
+def test_files_from_after_a_restore_keep_old_copies_from_repeating_it(
+    manage, lost: tuple[str, ...], name: str
 ) -> None:
     managed = manage(3)
-    first, _, current = cluster = managed.cluster
-    lose_the_record(managed, managed.restore, *lost)
+    first, *_ = cluster = managed.cluster
+    current = next(member for member in cluster if member.name == name)
+    lose_the_record(managed, current, managed.restore, *lost)
     current.start()
     says(current, "Remove the request")
-    says(first, "n3 has not stopped")
+    if current is not first:
+        says(first, f"{name} has not stopped")
     assert [member.log().count("moved the old files aside") for member in cluster] == [1, 1, 1]
 
+    managed.specify()  # As advised. The old copies serve, and these files must outlast that.
+    says(current, "has no seat for these files" if lost else "belongs to a different cluster")
+    assert current.log().count("moved the old files aside") == 1
 
-def test_lost_writes_are_kept_by_a_database_when_old_copies_repeat_a_restore(manage) -> None:
+
+def test_lost_writes_are_kept_by_a_database_when_old_copies_restore_again(manage) -> None:
     """The second restore has not replaced the cluster of the first, so it does not cover these."""
     managed = manage(3)
-    current = managed.cluster[-1]
-    lose_the_record(managed, managed.restore, "wal")
+    current, snapshots = managed.cluster[-1], []
+    lose_the_record(managed, current, lambda: snapshots.append(managed.restore()), "wal")
+    managed.specify(restore=f"{snapshots[0]}#2")
     current.start()
     assert current.wait_exit() == 1
     assert "may hold the only copy" in current.log_tail(1)
@@ -834,7 +847,7 @@ def test_lost_writes_are_kept_by_a_former_survivor_that_has_only_its_wal(manage)
         managed.specify(survivor=current.name)
         wait_recovered(cluster, "survivor: n3")
 
-    lose_the_record(managed, recover, "backend")
+    lose_the_record(managed, current, recover, "backend")
     managed.specify(survivor=first.name)
     says(first, "forced a new one-member cluster")
     second.wait_healthy(60)
