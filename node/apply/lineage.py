@@ -83,7 +83,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def context_of(marker: Snapshot) -> MarkerContext:
-    """A log's first marker has no context. Builds before 0.2.0 wrote none, or only the marks."""
+    """A founder's marker has no context. Builds before 0.2.0 wrote none, or only the marks."""
     found = _DECODE_CONTEXT(marker.context) if marker.context else ()
     return found if isinstance(found, MarkerContext) else MarkerContext(found)
 

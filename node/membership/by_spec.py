@@ -248,7 +248,7 @@ def _is_later(one: Description, other: Description, recovery: Recovery | None) -
     if recovery and (recovery.request in one.recoveries) != (recovery.request in other.recoveries):
         return recovery.request in one.recoveries
     if other.origin:
-        is_descendant = other.origin == one.origin or one.has_replaced(other)
+        is_descendant = other.origin == one.origin or one.has_replaced(other.origin)
     else:  # It has no files, unreadable ones, or has not started yet.
         is_descendant = bool(other.recoveries) or not other.source
     return is_descendant and set(one.recoveries) > set(other.recoveries)
@@ -275,7 +275,8 @@ def _after_recovery(
     if is_usable and not is_from_after:
         if not is_requested:
             return Decision(Action.EXIT, Reason.SUPERSEDED, later)
-        if (files.origin or directory.is_unidentified) and not later.state.has_replaced(files):
+        is_replaced = later.state.has_replaced(files.origin)
+        if (files.origin or directory.is_unidentified) and not is_replaced:
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
     joining = _with_new_id(flags, heard, later)
@@ -289,7 +290,7 @@ def _is_from_before(directory: Directory, later: Description) -> bool:
     """Whether `later` has replaced these files' cluster, or knows the recovery that made it."""
     files = directory.state
     origins = {files.origin, directory.logged_origin} - {0}
-    if origins and all(later.has_replaced(replace(files, origin=each)) for each in origins):
+    if origins and all(map(later.has_replaced, origins)):
         return True
     return bool(files.recoveries) and set(files.recoveries) < set(later.recoveries)
 
@@ -383,7 +384,7 @@ def _has_more_recent_data(one: Description, other: Description) -> bool:
 
 
 def _is_successor(new: Description, old: Description) -> bool:
-    return new.has_replaced(old) and set(new.recoveries) > set(old.recoveries)
+    return new.has_replaced(old.origin) and set(new.recoveries) > set(old.recoveries)
 
 
 def _share_a_log(one: Description, other: Description) -> bool:

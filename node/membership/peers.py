@@ -112,9 +112,9 @@ class Description(msgspec.Struct):
         has_origins = self.origin and other.origin
         return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
 
-    def has_replaced(self, other: Description) -> bool:
+    def has_replaced(self, origin: int) -> bool:
         """A restore onto empty directories knows its original only from the snapshot."""
-        return other.origin != 0 and other.origin in (self.ancestor, *self.replaced)
+        return origin != 0 and origin in (self.ancestor, *self.replaced)
 
     def is_offer_to(self, other: Description) -> bool:
         """Whether this process offers a new ID to `other`'s cluster. One that has no origin yet

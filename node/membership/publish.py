@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 
 from esker.node.api import errors
 from esker.node.api.log_messages import MemberAttributesRequest
@@ -13,7 +13,7 @@ from esker.node.apply.requests import decode, is_of_type
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
-from esker.raft.core.types import NONE, Entry, EntryType
+from esker.raft.core.types import NONE, EntryType
 from esker.raft.core.versions import PROTOCOL_VERSION
 from esker.raft.wal.replay import WalState
 
@@ -28,16 +28,15 @@ def origin_in(wal: WalState) -> int:
     It may be wrong if a build before 0.2.0 wrote the marker, or forced the cluster since.
     Raises ValueError if this version cannot decode a publication.
     """
-    return context_of(wal.snapshot).origin or next(_stamps_in(wal.entries), 0)
-
-
-def _stamps_in(entries: Iterable[Entry]) -> Iterator[int]:
-    for entry in entries:
+    if origin := context_of(wal.snapshot).origin:
+        return origin
+    for entry in wal.entries:
         if entry.type == EntryType.NORMAL and is_of_type(entry.data, MemberAttributesRequest):
             _, request = decode(entry.data)
             assert isinstance(request, MemberAttributesRequest)
             if request.origin:
-                yield request.origin
+                return request.origin
+    return 0
 
 
 async def publish(

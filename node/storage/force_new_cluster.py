@@ -3,7 +3,7 @@
 Keys, history, leases, alarms and users are kept, as are the cluster and member IDs. The other
 members count as removed: their IDs are never reused, and their messages are rejected.
 
-The whole log is kept, including entries that may be uncommitted. The lost members can no longer
+Every entry takes effect, including those that may be uncommitted. The lost members can no longer
 tell us which were committed, and any of them may have been acknowledged to a client. Only unapplied
 membership changes are replaced with empty entries, because they could add members back. So are
 unapplied publications, or the new cluster would take its origin from an entry of the old one.
