@@ -491,6 +491,8 @@ def run_many(seeds: range, seconds: float, jobs: int) -> list[Report]:
     print(f"{time.monotonic() - started:.0f} s")
     for name, count in sorted(total.items()):
         print(f"  {name:32} {count}")
+    if failed := [report.seed for report in reports if report.problem]:
+        print("failed seeds:", *failed)
     return reports
 
 
