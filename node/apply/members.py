@@ -42,9 +42,9 @@ from esker.node.apply.schema import (
     MEMBERS,
     MEMBERS_REMOVED,
     ORIGIN,
+    RECOVERIES,
     REPAIR,
     RESTORED_AT,
-    RESTORED_FOR,
     ROOT,
     STARTED_AT,
     UINT64_MAX,
@@ -201,7 +201,7 @@ class Members:
     - `started_at`: when the member at each peer URL last published itself, as by `new_origin`, or
       NOT_STARTED if it has been moved there since. An older build records nothing. With the
       previous two, it reveals a recovery on members that joined after the snapshot.
-    - `restored_for`: if the cluster spec requested the restore, that request and the earlier ones.
+    - `recoveries`: the requests of the cluster spec that have led to this cluster.
     - `adopted`: the (term, index) at which it took over from etcd, or None.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
@@ -221,7 +221,7 @@ class Members:
         self.root = 0
         self.restored_at: dict[str, int] = {}
         self.started_at: dict[str, int] = {}
-        self.restored_for: builtins.list[str] = []
+        self.recoveries: builtins.list[str] = []
         self.adopted: tuple[int, int] | None = None
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
@@ -249,7 +249,7 @@ class Members:
         self.root = self._read(ROOT, member_id_of, 0)
         self.restored_at = self._read(RESTORED_AT, _DECODE_TIMES, {})
         self.started_at = self._read(STARTED_AT, _DECODE_TIMES, {})
-        self.restored_for = self._read(RESTORED_FOR, _DECODE_STRINGS, [])
+        self.recoveries = self._read(RECOVERIES, _DECODE_STRINGS, [])
         self.adopted = self._read(ADOPTED, _DECODE_ENTRY_ID, None)
         self._versions = self._read(VERSIONS, _DECODE_VERSIONS, {})
         repairs = {
@@ -323,6 +323,11 @@ class Members:
         self.put_conf_state(ConfState(voters=(number,)))
         self.origin = 0
         self._backend.delete(CLUSTER, ORIGIN)
+
+    def put_recoveries(self, requests: Sequence[str]) -> None:
+        """Only for the one member of a recovered cluster. The others get the row in a snapshot."""
+        self.recoveries = list(requests)
+        self._backend.put(CLUSTER, RECOVERIES, _ENCODE(self.recoveries))
 
     def get(self, number: int) -> Member | None:
         return self._members.get(number)

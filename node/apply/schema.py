@@ -13,7 +13,7 @@ This lists every row that apply writes. The backend itself adds the applied inde
     cluster           formerURLs              that cluster's peer URLs
     cluster           root                    the origin of the first cluster that had its data
     cluster           restoredAt              when it was restored, by the peer URLs of the restore
-    cluster           restoredFor             the cluster spec's requests that led to its restore
+    cluster           recoveries              the cluster spec's requests that it has carried out
     cluster           startedAt               when a member last published itself, by peer URL
     cluster           adopted                 the last entry of the etcd log that it continues
     cluster           versions                the published protocol versions, by member ID
@@ -71,7 +71,7 @@ ANCESTOR = b"ancestor"
 FORMER_URLS = b"formerURLs"
 ROOT = b"root"
 RESTORED_AT = b"restoredAt"
-RESTORED_FOR = b"restoredFor"
+RECOVERIES = b"recoveries"
 STARTED_AT = b"startedAt"
 ADOPTED = b"adopted"
 VERSIONS = b"versions"

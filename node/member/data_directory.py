@@ -186,7 +186,7 @@ class DataDirectory:
             return await self._read_damaged(str(error))
         identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
         found = self._builder.directory_of(loaded)
-        noted = [*identity.recoveries, *loaded.replica.applier.members.restored_for]
+        noted = [*identity.recoveries, *loaded.replica.applier.members.recoveries]
         found = found._replace(has_lost_record=self._has_forgotten(noted))
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
@@ -264,7 +264,7 @@ class DataDirectory:
         own = (each.ID for each in state.members if each.name == self._config.name)
         state.member = next(own, 0)
         if state.index > FIRST_INDEX:  # Otherwise a crash may have interrupted the restore.
-            state.recoveries = members.restored_for
+            state.recoveries = members.recoveries
         return state
 
     async def _read_damaged(self, finding: str) -> Directory:
@@ -337,6 +337,15 @@ class DataDirectory:
         assert loaded is not None, "only intact files are opened"
         return loaded
 
+    async def force(self, record: Record) -> Loaded:
+        """Like `open` with `force`, for the survivor that the cluster spec names."""
+        loaded = await self.open(force=True)
+        self._record_recovery(record)
+        backend = loaded.opened.backend
+        loaded.replica.applier.members.put_recoveries(record.requests)
+        backend.end_entries(*backend.applied())
+        return loaded
+
     async def adopt(self, decision: Decision) -> None:
         """Prepare a replacement for etcd's files or, if that is done, put it in their place.
 
@@ -375,7 +384,7 @@ class DataDirectory:
             self.is_staged = True
             return
         self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
-        staged.commit(partial(self.record_recovery, record))
+        staged.commit(partial(self._record_recovery, record))
         await self.examine()
 
     def record(self, record: Record) -> None:
@@ -383,7 +392,7 @@ class DataDirectory:
         self._lock_new()
         self._recoveries.write(record)
 
-    def record_recovery(self, record: Record) -> None:
+    def _record_recovery(self, record: Record) -> None:
         """Like `record`, for the member that has just carried one out."""
         self._seams.hit("recovery.before_record")
         self.record(record)

@@ -309,7 +309,7 @@ def _write_initial_state(
     own = sorted(config.initial_cluster[config.name])
     member_id = next(member.ID for member in first if member.peerURLs == own)
     identity = MemberIdentity(
-        member_id, members.cluster_id, token, [], source, recoveries=tuple(members.restored_for)
+        member_id, members.cluster_id, token, [], source, recoveries=tuple(members.recoveries)
     )
     conf_state = ConfState(voters=tuple(member.ID for member in first))
     snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, conf_state)

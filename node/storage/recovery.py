@@ -9,8 +9,8 @@ A request is recorded once its result is built, so an earlier crash repeats the 
 that has already written the fence first waits for the operator to delete it. A crash just after the
 record can leave a restore without its WAL; the members then wait for a new request.
 
-A restored database and a new WAL note the requests too, so a member that still has either one can
-tell if its record has gone missing.
+The database and a new WAL note the requests too, so a member can tell that its record has gone
+missing if either one is intact.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ from esker.node.apply.schema import (
     FIRST,
     MEMBERS,
     MEMBERS_REMOVED,
-    RESTORED_FOR,
+    RECOVERIES,
     TABLES,
 )
 from esker.node.config.load import ConfigError, load
@@ -94,7 +94,7 @@ def restore_snapshot(
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
     starts that far above the snapshot's revision and `seen_revision`, and all older ones are
-    compacted. For `requests`, see `Members.restored_for`. `advance` reports progress while an etcd
+    compacted. For `requests`, see `Members.recoveries`. `advance` reports progress while an etcd
     file is converted. On RestoreError or OSError, `data_dir` is unchanged.
     """
     # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
@@ -123,7 +123,7 @@ def restore_snapshot(
                 _bump_revision(environment, tables, bump_revision, seen_revision)
             if requests:
                 with tables.transaction() as writes:
-                    writes.write(CLUSTER, {RESTORED_FOR: msgspec.msgpack.encode(requests)})
+                    writes.write(CLUSTER, {RECOVERIES: msgspec.msgpack.encode(requests)})
         asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:

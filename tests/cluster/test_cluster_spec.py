@@ -339,6 +339,26 @@ def test_a_survivor_rebuilds_the_cluster_once(manage) -> None:
     wait_recovered(cluster, "survivor: n2#2")
 
 
+def test_a_survivor_that_has_lost_its_record_does_not_recover_again(manage) -> None:
+    """The others are silent. They may only be cut off from it, and have taken more writes."""
+    managed = manage(3)
+    survivor, *others = cluster = managed.cluster
+    managed.lose(*others)
+    managed.specify(survivor=survivor.name)
+    wait_recovered(cluster, "survivor: n1")
+    survivor.stop()
+    others[0].wait_healthy()
+    others[0].client.put(b"history", b"later")
+    kill_together(*others)
+    (survivor.data_dir / "member/RECOVERIES").unlink()
+    survivor.start()
+    says(survivor, "Remove the request")
+    managed.specify()
+    wait_whole(cluster.start())
+    assert value_of(survivor, b"history") == b"later"
+    assert survivor.log().count("forced a new one-member cluster") == 1
+
+
 def test_lost_members_return_with_their_old_files(manage) -> None:
     managed = manage(3)
     survivor, *lost = cluster = managed.cluster
