@@ -325,7 +325,7 @@ class Members:
         self._backend.delete(CLUSTER, ORIGIN)
 
     def put_recoveries(self, requests: Sequence[str]) -> None:
-        """Only for the one member of a recovered cluster. The others get the row in a snapshot."""
+        """Call it in the commit that forces the cluster, so that every snapshot has the row."""
         self.recoveries = list(requests)
         self._backend.put(CLUSTER, RECOVERIES, _ENCODE(self.recoveries))
 

@@ -72,6 +72,13 @@ def identity_in(decision: Decision) -> MemberIdentity:
     )
 
 
+def _carried_out(members: Members) -> list[str]:
+    """The requests that a database notes. A recovered one has no origin until its member has run,
+    and until then a crash may have prevented the record.
+    """
+    return members.recoveries if members.origin else []
+
+
 async def _in_thread(work: Callable[[Advance], None]) -> None:
     """Run `work(advance)`. If the caller is canceled, it ends at its next call of `advance`."""
     canceled = threading.Event()
@@ -186,7 +193,7 @@ class DataDirectory:
             return await self._read_damaged(str(error))
         identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
         found = self._builder.directory_of(loaded)
-        noted = [*identity.recoveries, *loaded.replica.applier.members.recoveries]
+        noted = [*identity.recoveries, *_carried_out(loaded.replica.applier.members)]
         found = found._replace(has_lost_record=self._has_forgotten(noted))
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
@@ -194,10 +201,10 @@ class DataDirectory:
             return found._replace(condition=Condition.RESTORED)
         return found
 
-    async def _load(self, *, force: bool) -> Loaded:
+    async def _load(self, *, force: bool, requests: Sequence[str] = ()) -> Loaded:
         config, builder = replace(self._config, force_new_cluster=force), self._builder
         try:
-            self._loaded = await builder.load(await reopen_data(config, builder.opener))
+            self._loaded = await builder.load(await reopen_data(config, builder.opener, requests))
         finally:
             self._check_in_place()
         return self._loaded
@@ -263,8 +270,7 @@ class DataDirectory:
         state.cluster, state.lineage = members.cluster_id, lineage.summary()
         own = (each.ID for each in state.members if each.name == self._config.name)
         state.member = next(own, 0)
-        if state.index > FIRST_INDEX:  # Otherwise a crash may have interrupted the restore.
-            state.recoveries = members.recoveries
+        state.recoveries = _carried_out(members)
         return state
 
     async def _read_damaged(self, finding: str) -> Directory:
@@ -325,25 +331,18 @@ class DataDirectory:
 
     # -- carrying out a decision
 
-    async def open(self, *, force: bool) -> Loaded:
-        """Hand over the intact files. With `force`, make them a cluster of their own first."""
+    async def open(self, *, force: bool, requests: Sequence[str] = ()) -> Loaded:
+        """Hand over the intact files. With `force`, make them a cluster of their own first, whose
+        database notes the cluster spec's `requests`.
+        """
         self._check_in_place()
         if force:
             self._unload()
-            await self._load(force=True)
+            await self._load(force=True, requests=requests)
             forget_divergence(self._seams.disk, self._config)
             self._damaged.remove_marker()
         loaded, self._loaded = self._loaded, None
         assert loaded is not None, "only intact files are opened"
-        return loaded
-
-    async def force(self, record: Record) -> Loaded:
-        """Like `open` with `force`, for the survivor that the cluster spec names."""
-        loaded = await self.open(force=True)
-        self._record_recovery(record)
-        backend = loaded.opened.backend
-        loaded.replica.applier.members.put_recoveries(record.requests)
-        backend.end_entries(*backend.applied())
         return loaded
 
     async def adopt(self, decision: Decision) -> None:
@@ -384,7 +383,7 @@ class DataDirectory:
             self.is_staged = True
             return
         self.set_aside(f"the cluster spec has replaced them ({recovery.request})", has_quorum=False)
-        staged.commit(partial(self._record_recovery, record))
+        staged.commit(partial(self.record_recovery, record))
         await self.examine()
 
     def record(self, record: Record) -> None:
@@ -392,7 +391,7 @@ class DataDirectory:
         self._lock_new()
         self._recoveries.write(record)
 
-    def _record_recovery(self, record: Record) -> None:
+    def record_recovery(self, record: Record) -> None:
         """Like `record`, for the member that has just carried one out."""
         self._seams.hit("recovery.before_record")
         self.record(record)

@@ -204,7 +204,9 @@ class _Lifecycle:
                 log.warning(f"this member cannot lead until it has caught up. {advice.text}")
             loaded = await files.open(force=self._config.force_new_cluster)
         elif decision.action is Action.FORCE:
-            loaded = await files.force(_record_after(decision, files.found, heard, self._fence()))
+            record = _record_after(decision, files.found, heard, self._fence())
+            loaded = await files.open(force=True, requests=record.requests)
+            files.record_recovery(record)
         elif decision.action is Action.FOUND:
             if self._has_lost_cluster(decision):
                 log.warning("no member has any data left; starting a new, empty cluster")

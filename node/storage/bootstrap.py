@@ -316,8 +316,11 @@ def _write_initial_state(
     return identity, WalState(identity.pack(), HardState(FIRST_TERM, 0, FIRST_INDEX), snapshot, [])
 
 
-async def reopen_data(config: NodeConfig, opener: Opener) -> Opened:
-    """Like `open_data`, but raises FileNotFoundError if there is no WAL."""
+async def reopen_data(config: NodeConfig, opener: Opener, requests: Sequence[str] = ()) -> Opened:
+    """Like `open_data`, but raises FileNotFoundError if there is no WAL.
+
+    `requests` are those of the cluster spec, if it is the reason for `config.force_new_cluster`.
+    """
     directories = Directories.of(config)
     wal, state = opener.wal.open(opener.disk, directories.wal, hit=opener.hit)
     with contextlib.ExitStack() as on_error:
@@ -356,7 +359,13 @@ async def reopen_data(config: NodeConfig, opener: Opener) -> Opened:
                     " just left etcd, member/snap/db/README says how to get those files back"
                 )
             state = force_new_cluster(
-                wal, state, backend, members, own=identity.member_id, urls=config.own_peer_urls
+                wal,
+                state,
+                backend,
+                members,
+                own=identity.member_id,
+                urls=config.own_peer_urls,
+                requests=requests,
             )
             # `close` commits and syncs the changed rows.
             backend.close()

@@ -37,8 +37,10 @@ def force_new_cluster(
     *,
     own: int,
     urls: Sequence[str],
+    requests: Sequence[str],
 ) -> WalState:
     """Make this member, at `urls`, the only one in its cluster, and return the new WAL state.
+    For `requests`, see `Members.recoveries`; a force by hand has none.
 
     The WAL is durable on return, and the database once the backend is closed. After a crash in
     between, the member still belongs to the old cluster and must be started with the flag again.
@@ -47,6 +49,8 @@ def force_new_cluster(
     state = _drop_origin(wal, state, backend, members)
     others = [member.ID for member in members.list() if own != member.ID]
     members.keep_only(own, urls)
+    if requests:
+        members.put_recoveries(requests)
     backend.end_entries(*backend.applied())
     log.warning(
         "forced a new one-member cluster",

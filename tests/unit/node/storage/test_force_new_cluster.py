@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from esker.node.apply.members import ChangeKind, MemberChange, Members, encode_c
 from esker.node.apply.requests import encode
 from esker.node.apply.schema import TABLES
 from esker.node.config.load import load
+from esker.node.config.settings import NodeConfig
 from esker.node.membership.publish import origin_in
 from esker.node.storage.bootstrap import (
     BootstrapError,
@@ -23,6 +25,7 @@ from esker.node.storage.bootstrap import (
     Opener,
     check_snapshot_file,
     open_data,
+    reopen_data,
 )
 from esker.raft.core.conf_change import (
     ConfChange,
@@ -43,8 +46,11 @@ def open_backend(path: str) -> LmdbBackend:
     return LmdbBackend(path, tables=TABLES, map_size=1 << 24, post=post, clock=time.monotonic)
 
 
-async def opened(directory: Path, *flags: str) -> Opened:
-    config = load(
+OPENER = Opener(OsDisk(), open_backend, Wal, check_snapshot_file)
+
+
+def config_of(directory: Path, *flags: str) -> NodeConfig:
+    return load(
         [
             "--name=a",
             f"--data-dir={directory}",
@@ -54,8 +60,10 @@ async def opened(directory: Path, *flags: str) -> Opened:
         ],
         {},
     )
-    opener = Opener(OsDisk(), open_backend, Wal, check_snapshot_file)
-    return await open_data(config, opener, joining=None)
+
+
+async def opened(directory: Path, *flags: str) -> Opened:
+    return await open_data(config_of(directory, *flags), OPENER, joining=None)
 
 
 def close(member: Opened) -> None:
@@ -112,6 +120,20 @@ async def test_the_wal_loses_the_old_origin(tmp_path: Path, has_marker: bool) ->
         origins.append(origin_in(member.wal_state))
         close(member)
     assert origins == [77, 0, 0]
+
+
+async def test_the_requests_are_committed_before_a_snapshot_can_be_sent(tmp_path: Path) -> None:
+    """No entry has them, so a member that joined from an earlier commit would never get them."""
+    close(await opened(tmp_path))
+    config, requests = config_of(tmp_path, "--force-new-cluster"), ["survivor: a"]
+    forced = await reopen_data(config, OPENER, requests)
+    shutil.copytree(tmp_path / "member", tmp_path / "crashed/member")
+    close(forced)
+    crashed = await opened(tmp_path / "crashed")
+    members = Members(crashed.backend)
+    members.restore()
+    close(crashed)
+    assert members.recoveries == requests
 
 
 async def test_a_learner_becomes_the_voter_and_nothing_happens_twice(tmp_path: Path) -> None:
