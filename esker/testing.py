@@ -36,8 +36,10 @@ START_SECONDS = 60.0
 """How long a member may take to start or to respond. Generous, because CI machines are busy."""
 ATTEMPTS_MAX = 4
 """Start attempts per cluster: another process can grab a free port before the member binds it."""
-PORTS = range(20_000, 32_000)
-"""Below the ephemeral range, so that no outgoing connection takes the port of a stopped member."""
+PORTS = range(22_400, 32_000)
+"""Below the ephemeral range, so that no outgoing connection takes the port of a stopped member, and
+between the fixed ports of a local cluster's second and third members (22379 and 32379).
+"""
 RESERVED_MAX = 64
 """How many ports a process keeps reserved. Each takes a file descriptor."""
 

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from esker.client import LoginRequired, connect_blocking, op, rpcs
 from esker.client import messages as m
-from esker.testing import Cluster, Member, StartFailed, free_port
+from esker.testing import PORTS, Cluster, Member, StartFailed, free_port
 from tests.cluster.harness import wait_until
 
 
@@ -154,6 +156,12 @@ def test_a_cluster_starts_again_if_a_port_is_taken(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr("esker.testing.free_port", ports.__next__)
         with pytest.warns(UserWarning, match="a port was taken"), Cluster() as cluster:
             assert keys(cluster[0]) == 0
+
+
+def test_the_ports_of_the_compose_file_stay_free() -> None:
+    compose = (Path(__file__).parents[2] / "docker-compose.yml").read_text()
+    published = [int(port) for port in re.findall(r"_PORT:-127\.0\.0\.1:(\d+)", compose)]
+    assert [port in PORTS for port in published] == [False] * 3
 
 
 def test_another_test_run_skips_a_port_that_is_not_bound_yet() -> None:
