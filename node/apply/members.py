@@ -104,6 +104,10 @@ def decode_change(context: bytes) -> MemberChange:
         raise ValueError(f"malformed membership change: {error}") from error
 
 
+def encode_recoveries(requests: Sequence[str]) -> bytes:
+    return _ENCODE(requests)
+
+
 def new_id(peer_urls: Iterable[str], token: str, salt: str = "") -> int:
     """A nonzero member ID, as etcd derives it from the sorted URLs, the token and the salt.
 
@@ -327,7 +331,7 @@ class Members:
     def put_recoveries(self, requests: Sequence[str]) -> None:
         """Call it in the commit that forces the cluster, so that every snapshot has the row."""
         self.recoveries = list(requests)
-        self._backend.put(CLUSTER, RECOVERIES, _ENCODE(self.recoveries))
+        self._backend.put(CLUSTER, RECOVERIES, encode_recoveries(requests))
 
     def get(self, number: int) -> Member | None:
         return self._members.get(number)

@@ -21,7 +21,6 @@ from itertools import islice
 from typing import Any
 
 import lmdb
-import msgspec
 
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import MvccError
@@ -39,7 +38,7 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.apply.members import past_rows
+from esker.node.apply.members import encode_recoveries, past_rows
 from esker.node.apply.schema import (
     ALARM,
     CLUSTER,
@@ -123,7 +122,7 @@ def restore_snapshot(
                 _bump_revision(environment, tables, bump_revision, seen_revision)
             if requests:
                 with tables.transaction() as writes:
-                    writes.write(CLUSTER, {RECOVERIES: msgspec.msgpack.encode(requests)})
+                    writes.write(CLUSTER, {RECOVERIES: encode_recoveries(requests)})
         asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:

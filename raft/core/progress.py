@@ -125,8 +125,8 @@ class Progress:
         """Move `next` back towards `hint` after the peer rejected an append following `rejected`.
 
         Returns False, changing nothing, if the peer has acknowledged that index. Either the
-        rejection is stale, or the peer has lost the entry and would reject every retry at once.
-        In PROBE, a rejection is also stale if it is not for the latest append.
+        rejection is stale, or the peer has lost the entry and would reject every retry. In
+        PROBE, a rejection is also stale if it is not for the latest append.
         """
         if rejected <= self.match:
             return False
