@@ -17,6 +17,7 @@ This module runs on the event loop and decides when to close a batch. The others
     generations.py    the on-disk layout
     checksums.py      each row's checksum, and the manifest that reveals missing rows
     files.py          verifying, upgrading and creating whole files; pages.py reads them
+    excerpt.py        reading the intact tables of a damaged file
     scrub.py          verifying the database while it is in use
     removal.py        deleting a replaced generation
     view.py           long reads in other threads, and copies for peers

@@ -11,10 +11,11 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 
+from esker.mvcc.backend import META, Backend
 from esker.mvcc.errors import CorruptionError
 from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import Members, new_origin
-from esker.node.apply.schema import decoding_rows
+from esker.node.apply.schema import CLUSTER, MEMBERS, MEMBERS_REMOVED, decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.member.build import Builder, Loaded
 from esker.node.member.seams import Seams
@@ -54,6 +55,8 @@ RECHECK_SECONDS = 2.0
 """The least time between two checks of damaged files. Slow checks get longer pauses."""
 SETTLE_SECONDS = 1.0
 """Files that have changed within this time may be a copy in progress."""
+IDENTITY_TABLES = (META, CLUSTER, MEMBERS, MEMBERS_REMOVED)
+"""What `Members` and `Lineage` read. They are small, so damage is usually elsewhere."""
 
 
 def identity_in(decision: Decision) -> MemberIdentity:
@@ -147,6 +150,8 @@ class DataDirectory:
             self._lock = lock_member(self._config, disk)
         self._recoveries.read()
         found = await self._find()
+        pending = self._pending_recovery()
+        has_forgotten = pending is not None and pending.request in found.state.recoveries
         request = restore_request(self._recovery)
         if request and found.condition is not Condition.TAKEN:  # That one may be moved back.
             make_directory(disk, self._config.data_dir)
@@ -154,7 +159,7 @@ class DataDirectory:
         state = self._builder.with_records(found.state)
         state.has_diverged = has_conflicting_log(disk, self._config)
         is_by_hand = found.condition is Condition.RESTORED and not state.recoveries
-        has_lost_record = found.has_lost_record or is_by_hand or self._recoveries.is_damaged
+        has_lost_record = has_forgotten or is_by_hand or self._recoveries.is_damaged
         self.found = found._replace(state=state, has_lost_record=has_lost_record)
         if found.condition is Condition.EMPTIED:
             self.seen_files = SeenFiles.LOST
@@ -166,6 +171,7 @@ class DataDirectory:
         self._recheck_at = self._now() + max(RECHECK_SECONDS, 10 * (self._now() - started))
 
     async def _find(self) -> Directory:
+        """`state.recoveries` has the requests that the WAL and the database note."""
         config, disk = self._config, self._seams.disk
         if self.is_taken():
             return Directory(Condition.TAKEN)
@@ -193,8 +199,8 @@ class DataDirectory:
             return await self._read_damaged(str(error))
         identity, wal_state = loaded.opened.identity, loaded.opened.wal_state
         found = self._builder.directory_of(loaded)
-        noted = [*identity.recoveries, *_carried_out(loaded.replica.applier.members)]
-        found = found._replace(has_lost_record=self._has_forgotten(noted))
+        members = loaded.replica.applier.members
+        found.state.recoveries = [*identity.recoveries, *_carried_out(members)]
         if self._suspicion:
             return found._replace(condition=Condition.SUSPECT, finding=self._suspicion)
         if identity.is_restored and is_unused(wal_state):
@@ -220,11 +226,6 @@ class DataDirectory:
         recovery = self._recovery
         return None if recovery and recovery.request in self._recoveries.done.requests else recovery
 
-    def _has_forgotten(self, noted: Sequence[str]) -> bool:
-        """Whether the spec's request is `noted` in the WAL or the database, but not recorded."""
-        recovery = self._pending_recovery()
-        return recovery is not None and recovery.request in noted
-
     async def _read_etcd(self) -> Directory:
         etcd = self._etcd = await asyncio.to_thread(self._adoption.read)
         ids = {"cluster": f"{etcd.cluster:x}", "member": f"{etcd.member:x}"}
@@ -238,9 +239,9 @@ class DataDirectory:
         """Only a first start that was interrupted leaves a database without a WAL."""
         paths = self._paths
         try:
-            state = await self._read_database()
+            state = await self._read_database(self._builder.opener.backend)
         except CorruptionError as error:
-            return Directory(Condition.DAMAGED, finding=str(error))
+            return await self._read_damaged(str(error))
         is_initial = (state.index, state.cluster) == (
             FIRST_INDEX,
             Flags.of(self._config).cluster_id,
@@ -250,18 +251,17 @@ class DataDirectory:
                 f"{paths.backend} contains a database at index {state.index}, but there is no WAL"
                 f" in {paths.wal}"
             )
-            has_forgotten = self._has_forgotten(state.recoveries)
-            return Directory(Condition.DAMAGED, state, finding, has_lost_record=has_forgotten)
+            return Directory(Condition.DAMAGED, state, finding)
         if self._damaged.suffixes():
             finding = f"{paths.member} holds only the files that an earlier repair has moved aside"
             return Directory(Condition.DAMAGED, finding=finding)
         is_first_start = self.seen_files is SeenFiles.NEVER
         return Directory(Condition.EMPTY if is_first_start else Condition.EMPTIED)
 
-    async def _read_database(self) -> Description:
+    async def _read_database(self, open_backend: Callable[[str], Backend]) -> Description:
         if not self._seams.disk.exists(self._paths.backend):
             return Description(0, [])
-        opened = await self._builder.opener.verified_backend(self._paths.backend)
+        opened = await asyncio.to_thread(open_backend, self._paths.backend)
         with closing(opened) as backend, decoding_rows(backend):
             members, lineage = Members(backend), Lineage(backend)
             members.restore()
@@ -274,11 +274,11 @@ class DataDirectory:
         return state
 
     async def _read_damaged(self, finding: str) -> Directory:
-        """Whose files these are, according to those that are intact."""
+        """Whose files these are, according to the WAL and the tables that are intact."""
         state, disk, path = Description(0, []), self._seams.disk, self._paths.wal
         origin = 0
         with suppress(CorruptionError):
-            state = await self._read_database()
+            state = await self._read_database(partial(self._seams.excerpt, tables=IDENTITY_TABLES))
         with suppress(CorruptWal, FileNotFoundError):
             wal = replay_directory(disk, path).state(path)
             identity = MemberIdentity.unpack(wal.metadata)
@@ -286,10 +286,7 @@ class DataDirectory:
             state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
             state.recoveries = [*state.recoveries, *identity.recoveries]
             origin = origin_in(wal)
-        has_forgotten = self._has_forgotten(state.recoveries)
-        return Directory(
-            Condition.DAMAGED, state, finding, has_lost_record=has_forgotten, logged_origin=origin
-        )
+        return Directory(Condition.DAMAGED, state, finding, logged_origin=origin)
 
     # -- while the member waits
 

@@ -46,12 +46,13 @@ from esker.node.membership.peers import Description
 from esker.node.membership.spec import SpecSource, Voters, fence_name
 from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
-from esker.node.storage.bootstrap import BootstrapError, MemberIdentity
+from esker.node.storage.bootstrap import BootstrapError, Directories, MemberIdentity
 from esker.node.storage.damage import damage_in, salvage_advice
 from esker.node.storage.divergence import GAVE_WAY, record_divergence, record_lost_writes
 from esker.node.storage.file_guard import FilesGone
 from esker.node.storage.recovery import Record
 from esker.node.storage.restore import RestoreError
+from esker.node.storage.verification import salvageable_database
 from esker.raft.core.errors import EntriesLost
 from esker.raft.net.throttle import ThrottledWarnings
 
@@ -401,13 +402,18 @@ class _Lifecycle:
     async def _exit(self, directory: Directory, decision: Decision, heard: Heard) -> Exception:
         advice = self._advise(directory, decision, heard)
         if decision.reason is Reason.CONFLICT:
+            is_damaged = directory.condition is Condition.DAMAGED
+            has_database = bool(directory.state.index)
+            if has_database and is_damaged:  # Perhaps only its cluster tables were readable.
+                backend = Directories.of(self._config).backend
+                has_database = bool(await asyncio.to_thread(salvageable_database, backend))
             # A member that was only told of its removal can be forced at its next start.
-            can_survive = directory.condition is not Condition.DAMAGED and directory.lists_itself
+            can_survive = not is_damaged and directory.lists_itself
             return record_lost_writes(
                 self._seams.disk,
                 self._config,
                 advice.text,
-                has_database=bool(directory.state.index),
+                has_database=has_database,
                 can_survive=can_survive,
             )
         if not self._config.force_new_cluster:  # With the flag, it exits before it forces anything.

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.mvcc.watch.watcher import Limits
 from esker.node.config.peer_urls import same_addresses
 from esker.node.config.settings import NodeConfig
@@ -50,6 +51,7 @@ class Seams(NamedTuple):
     jitter: Callable[[int], int] = random.SystemRandom().randrange
     wall_clock: Callable[[], float] = time.time
     backend: Callable[..., Any] = LmdbBackend
+    excerpt: Callable[..., Any] = Excerpt
     wal_thread: Callable[..., Any] = WalThread
     transport: Callable[..., Any] = TcpTransport
     wal: Any = Wal

@@ -22,9 +22,9 @@ GAVE_WAY = "This member has given way to another cluster."
 """Begins the message of a member whose log does not conflict with those of its own peers."""
 
 _READ_FROM_WAL = (
-    "Its database is missing or damaged, so only its WAL was compared. A WAL from before a"
-    " recovery, or from an earlier cluster with the same IDs, can conflict too. Reading the writes"
-    " takes an intact copy of this member's database that is as recent as the WAL's last snapshot."
+    "Its database is missing or damaged. If only its WAL was compared, one from before a recovery,"
+    " or from an earlier cluster with the same IDs, can conflict too. Reading the writes takes its"
+    " WAL, and an intact copy of its database that is as recent as the WAL's last snapshot."
     " On a machine that cannot reach the cluster, copy the WAL to rescue/member/wal and that"
     " database to rescue/member/backend, and run `esker --data-dir rescue --force-new-cluster`."
     " If that exits, the copy is unusable; ignore its advice."
@@ -61,7 +61,7 @@ def record_lost_writes(
 ) -> Diverged:
     """Record that the cluster lacks writes that this member has. Return the error, with advice.
 
-    `has_database`: its database is readable. `can_survive`: its files could be forced into a
+    `has_database`: its database is intact. `can_survive`: its files could be forced into a
     cluster of their own.
     """
     how_to_read = _read_from_database(disk, config) if has_database else _READ_FROM_WAL

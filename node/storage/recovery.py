@@ -10,7 +10,7 @@ that has already written the fence first waits for the operator to delete it. A 
 record can leave a restore without its WAL; the members then wait for a new request.
 
 The database and a new WAL note the requests too, so a member can tell that its record has gone
-missing if either one is intact.
+missing if it can read that WAL, or the database's cluster tables.
 """
 
 from __future__ import annotations

@@ -721,6 +721,17 @@ def test_lost_writes_are_kept_by_a_member_that_the_copies_have_replaced(
     assert_keeps_lost_writes(current, can_survive=kept_in != "database")
 
 
+def test_lost_writes_are_kept_by_a_member_whose_database_and_wal_are_damaged(manage) -> None:
+    *copied, current = cluster = manage(3).cluster
+    write_after_copying(cluster)
+    FAULTS["flipped bit in a value"](current)
+    FAULTS["flipped bit in the log"](current)
+    go_on_from_copies(*copied)
+    current.start()
+    assert_keeps_lost_writes(current, can_survive=False)
+    assert "snapshot restore" not in current.log_tail(1)
+
+
 def test_lost_writes_are_kept_by_a_member_without_a_database(
     manage, new_cluster: NewCluster
 ) -> None:
@@ -826,15 +837,23 @@ def lose_the_record(
 
 @pytest.mark.parametrize("name", ["n1", "n3"], ids=["restorer", "joiner"])
 @pytest.mark.parametrize(
-    "lost", [(), ("backend",), ("wal",)], ids=["intact", "only a WAL", "only a database"]
+    "faults",
+    [
+        pytest.param((), id="intact"),
+        pytest.param(("deleted database",), id="only a WAL"),
+        pytest.param(("deleted log",), id="only a database"),
+        pytest.param(("deleted log", "flipped bit in a value"), id="only a damaged database"),
+    ],
 )
 def test_files_from_after_a_restore_keep_old_copies_from_repeating_it(
-    manage, lost: tuple[str, ...], name: str
+    manage, faults: tuple[str, ...], name: str
 ) -> None:
     managed = manage(3)
     first, *_ = cluster = managed.cluster
     current = next(member for member in cluster if member.name == name)
-    lose_the_record(managed, current, managed.restore, *lost)
+    lose_the_record(managed, current, managed.restore)
+    for fault in faults:
+        FAULTS[fault](current)
     current.start()
     says(current, "Remove the request")
     if current is not first:
@@ -842,7 +861,7 @@ def test_files_from_after_a_restore_keep_old_copies_from_repeating_it(
     assert [member.log().count("moved the old files aside") for member in cluster] == [1, 1, 1]
 
     managed.specify()  # As advised. The old copies serve, and these files must outlast that.
-    says(current, "has no seat for these files" if lost else "belongs to a different cluster")
+    says(current, "has no seat for these files" if faults else "belongs to a different cluster")
     assert current.log().count("moved the old files aside") == 1
 
 

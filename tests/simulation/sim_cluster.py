@@ -359,6 +359,7 @@ class SimMember:
             jitter=random.randrange,
             wall_clock=lambda: asyncio.get_running_loop().time(),
             backend=backend,
+            excerpt=backend,
             wal_thread=wal_thread,
             transport=transport,
             copy_state=SimStateCopy,

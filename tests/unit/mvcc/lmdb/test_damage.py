@@ -14,6 +14,7 @@ import pytest
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb import checksums, scrub
+from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.mvcc.lmdb.files import verify
 from esker.mvcc.revision import row_key
 from tests.unit.mvcc.backends import END, LEASE, TABLES, LmdbRig, quick_folder
@@ -132,6 +133,20 @@ def test_a_read_of_a_damaged_row_fails_and_stops_the_member(rig: LmdbRig, read: 
     rig.run_posted()
     assert rig.errors == [caught.value] and caught.value.path == path
     assert not list(rig.path.glob("*.tmp"))
+
+
+def test_an_excerpt_needs_only_its_own_tables_to_be_intact(rig: LmdbRig) -> None:
+    path, applied = rig.backend.info().path, rig.backend.applied()
+    leases = rig.backend.range(LEASE, b"", END, 0)
+    rig.close()
+    overwrite(path, MARK, b"BALANCE=9000")
+    excerpt = Excerpt(str(rig.path), tables=[LEASE])
+    assert excerpt.applied() == applied
+    assert excerpt.range(LEASE, b"", END, 0) == leases
+    assert excerpt.range(LEASE, leases[1][0], END, 2) == leases[1:3]
+    assert excerpt.get(LEASE, leases[0][0]) == leases[0][1]
+    with pytest.raises(CorruptionError, match="checksum"):
+        Excerpt(str(rig.path), tables=[KEY])
 
 
 def test_a_range_does_not_skip_a_row_whose_key_is_damaged(rig: LmdbRig) -> None:
