@@ -260,13 +260,13 @@ def _after_recovery(
     """Give up files for a `later` cluster, unless they may have writes that nobody has asked to
     discard.
 
-    Only the request keeps the old members from serving. A removed member has taken no writes, and
-    if damaged files have any, then so do those of another member.
+    Only the request keeps the old members from serving. Without it, intact files stay down, and
+    damaged ones are compared with the log of `later`. A removed member has taken no writes.
 
     Files that have lost their record may be from after the recovery, and have writes that `later`
-    has lost since, or from a recovery that it has forgotten. So they are compared with its log,
-    unless they are known to be from before it. The WAL's origin counts too, because the database
-    may be missing or an older copy.
+    has lost since, or from a recovery that it has forgotten. So they are compared too, unless they
+    are known to be from before it. The WAL's origin counts as well, because the database may be
+    missing or an older copy.
     """
     files, origin = directory.state, later.state.origin
     is_usable = directory.can_be_forced or directory.condition is Condition.DIVERGED
@@ -280,7 +280,7 @@ def _after_recovery(
             peers = {name: urls for name, urls in flags.peers.items() if urls & later.heard_at}
             return Decision(Action.WAIT, Reason.TWO_HISTORIES, later, peers=peers)
     joining = _with_new_id(flags, heard, later)
-    is_covered = _is_from_before(directory, later.state) and (is_requested or files.origin)
+    is_covered = is_requested and _is_from_before(directory, later.state)
     if is_from_after or (directory.condition is Condition.DAMAGED and not is_covered):
         return keep_if_conflicting(replace(files, origin=origin), joining)
     return joining

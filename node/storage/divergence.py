@@ -23,11 +23,11 @@ GAVE_WAY = "This member has given way to another cluster."
 
 _READ_FROM_WAL = (
     "Its database is missing or damaged. If only its WAL was compared, one from before a recovery,"
-    " or from an earlier cluster with the same IDs, can conflict too. Reading the writes takes its"
-    " WAL, and an intact copy of its database that is as recent as the WAL's last snapshot."
+    " or from an earlier cluster with the same IDs, can conflict too. Reading the writes takes an"
+    " intact WAL, and an intact copy of its database that is as recent as the WAL's last snapshot."
     " On a machine that cannot reach the cluster, copy the WAL to rescue/member/wal and that"
     " database to rescue/member/backend, and run `esker --data-dir rescue --force-new-cluster`."
-    " If that exits, the copy is unusable; ignore its advice."
+    " If that exits, one of the two is unusable; ignore its advice."
 )
 
 

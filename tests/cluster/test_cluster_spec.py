@@ -732,6 +732,31 @@ def test_lost_writes_are_kept_by_a_member_whose_database_and_wal_are_damaged(man
     assert "snapshot restore" not in current.log_tail(1)
 
 
+@pytest.mark.parametrize("fault", ["flipped bit in a value", "deleted log"])
+def test_lost_writes_are_kept_by_a_damaged_member_that_served_after_a_recovery(
+    manage, fault: str
+) -> None:
+    """The request has left the spec, so nobody has asked to discard what the old majority took."""
+    managed = manage(3)
+    survivor, *old = managed.cluster
+    managed.recover_alone(survivor)
+    survivor.stop()
+    managed.specify()
+    for member in old:
+        member.start()
+    wiped, current = old
+    current.wait_healthy()
+    for _ in range(2):
+        current.client.put(b"history", b"real")
+    for member in old:
+        member.stop()
+    wiped.wipe()
+    FAULTS[fault](current)
+    survivor.start()
+    current.start()
+    assert_keeps_lost_writes(current, can_survive=False)
+
+
 def test_lost_writes_are_kept_by_a_member_without_a_database(
     manage, new_cluster: NewCluster
 ) -> None:
