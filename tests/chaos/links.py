@@ -12,14 +12,16 @@ through TCP: retransmission delays and an occasional reset.
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import random
+import socket
+import struct
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -33,6 +35,13 @@ ACCEPT_ITERATIONS = 10
 STRANGER = ""
 """The caller is not a current member: it is still joining, or its process has exited."""
 
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, REQUEST, ANY_COOKIE = 4, 20, 1, -1
+NETLINK_HEADER = struct.Struct("=IHH8x")
+"""The message's length, type and flags."""
+INODE_OFFSET = 68
+"""In `struct inet_diag_msg`."""
+
+Address = tuple[str, int]
 Pair = tuple[str, str]
 Connecting = Coroutine[Any, Any, tuple[asyncio.StreamReader, asyncio.StreamWriter]]
 Connect = Callable[[], Connecting]
@@ -183,7 +192,7 @@ class Links:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
-        caller = self._caller(writer.get_extra_info("peername")[1])
+        caller = self._caller(writer)
         there: asyncio.StreamWriter | None = None
         self._writers[writer] = (name, caller)
         try:
@@ -218,9 +227,10 @@ class Links:
             await writer.drain()
         raise EOFError
 
-    def _caller(self, port: int) -> str:
-        """The member whose process owns the loopback socket with this port."""
-        wanted = f"socket:[{_inode(port)}]"
+    def _caller(self, writer: asyncio.StreamWriter) -> str:
+        """The member whose process owns the other end of this loopback connection."""
+        inode = _inode(writer.get_extra_info("peername"), writer.get_extra_info("sockname"))
+        wanted = f"socket:[{inode}]"
         for name, pid in self._processes().items():
             # A process or one of its files may disappear during the listing.
             with suppress(OSError):
@@ -231,11 +241,23 @@ class Links:
         return STRANGER
 
 
-def _inode(port: int) -> str:
-    """The inode of the socket on 127.0.0.1 with this local port."""
-    local = f"0100007F:{port:04X}"
-    for row in Path("/proc/net/tcp").read_text().splitlines()[1:]:
-        fields = row.split()
-        if fields[1] == local:
-            return fields[9]
-    return ""
+def _inode(local: Address, remote: Address) -> int:
+    """The inode of the TCP socket with these ends, or 0 if it is closed. See sock_diag(7).
+
+    /proc/net/tcp lists every socket on the machine. On a busy one, reading that for each connection
+    takes longer than the members wait before they open the next, and the relays never catch up.
+    """
+    hosts = (socket.inet_aton(host) for host, _ in (local, remote))
+    request = struct.pack("=BBxxI", socket.AF_INET, socket.IPPROTO_TCP, 0)
+    request += struct.pack("!HH16s16sIq", local[1], remote[1], *hosts, 0, ANY_COOKIE)
+    header = NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), SOCK_DIAG_BY_FAMILY, REQUEST)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(header + request)
+        reply = kernel.recv(CHUNK_BYTES)
+    _, kind, _ = NETLINK_HEADER.unpack_from(reply)
+    if kind == SOCK_DIAG_BY_FAMILY:
+        return int(struct.unpack_from("=I", reply, NETLINK_HEADER.size + INODE_OFFSET)[0])
+    code = -struct.unpack_from("=i", reply, NETLINK_HEADER.size)[0]
+    if code != errno.ENOENT:
+        raise OSError(code, os.strerror(code))
+    return 0
