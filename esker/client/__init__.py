@@ -5,11 +5,12 @@
 
 Each module builds on those below it:
 
-    blocking                       the same client for code without asyncio
+    blocking, background           the same client for code without asyncio
     client, op                     the methods that most programs need
-    locks, leases, watch, ranges   what takes more than one call
-    channel, retry                 any RPC, with failover and the one retry policy
-    pool                           connections and tokens, by endpoint
+    locks, claims                  locks and elections
+    leases, watch, ranges          what else takes more than one call
+    channel, retry, fence          any RPC, with failover, the one retry policy, and a lock's guard
+    pool, history                  connections and tokens, by endpoint; noticing a restore
     connection, codec, tls         gRPC on the wire
     settings, errors
 """
@@ -54,6 +55,7 @@ from esker.client.errors import (
     PrefixQuotaExceeded,
     Rejected,
     RequestTooLarge,
+    Restored,
     RoleExists,
     RoleNotFound,
     RootRoleMissing,
@@ -111,6 +113,7 @@ __all__ = [
     "Range",
     "Rejected",
     "RequestTooLarge",
+    "Restored",
     "RoleExists",
     "RoleNotFound",
     "RootRoleMissing",

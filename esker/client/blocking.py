@@ -7,20 +7,22 @@ knows about the protocol; each method only carries a call over to that loop.
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
-import sys
-import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    contextmanager,
+    nullcontext,
+)
 from copy import copy
-from functools import cache, wraps
-from queue import Empty, SimpleQueue
+from functools import wraps
+from queue import SimpleQueue
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
+from esker.client.background import Job, Runner
 from esker.client.channel import Call
 from esker.client.client import Client
-from esker.client.errors import Error, LeaseNotFound
+from esker.client.errors import LeaseNotFound
 from esker.client.leases import Lease
 from esker.client.locks import Lock
 from esker.client.op import Data
@@ -37,114 +39,11 @@ Wrapper = TypeVar("Wrapper")
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
-_WAKE_SECONDS = 0.5
-"""Python would not notice a Ctrl-C that arrives just before an endless wait."""
-
-_starting = threading.Lock()
-
-
-@cache
-def _start_loop(_pid: int) -> asyncio.AbstractEventLoop:
-    """Start the loop of a process. A child of `fork` needs its own, because it has no threads."""
-    loop = asyncio.new_event_loop()
-
-    def run() -> None:
-        if hasattr(signal, "pthread_sigmask"):
-            # A signal that is delivered to this thread would not wake the waiting main thread.
-            signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
-        loop.run_forever()
-
-    threading.Thread(target=run, name="esker.client", daemon=True).start()
-    return loop
-
-
-class _Job(Generic[Result]):
-    """A task on the background loop, for another thread to wait for.
-
-    Ctrl-C can interrupt that thread anywhere. It therefore creates no coroutine, which might never
-    be awaited, and takes no lock, which might never be released. An item in `wakeups` makes `wait`
-    check its condition.
-    """
-
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        work: Callable[[], Awaitable[Result]],
-        wakeups: SimpleQueue[None],
-    ) -> None:
-        self._loop = loop
-        self._task: asyncio.Task[Result] | None = None
-        self._wakeups = wakeups
-        loop.call_soon_threadsafe(self._start, work)
-
-    @property
-    def is_done(self) -> bool:
-        return self._task is not None and self._task.done()
-
-    def wait(self, until: Callable[[], object] = lambda: False) -> None:
-        while not (self.is_done or until()):
-            with suppress(Empty):
-                self._wakeups.get(timeout=_WAKE_SECONDS)
-
-    def result(self) -> Result:
-        self.wait()
-        assert self._task is not None
-        return self._task.result()
-
-    def cancel(self) -> None:
-        if not self.is_done:
-            self._loop.call_soon_threadsafe(lambda: self._task and self._task.cancel())
-
-    def _start(self, work: Callable[[], Awaitable[Result]]) -> None:
-        async def run() -> Result:
-            return await work()
-
-        self._task = self._loop.create_task(run())
-        self._task.add_done_callback(self._on_done)
-
-    def _on_done(self, task: asyncio.Task[Result]) -> None:
-        if not task.cancelled():
-            task.exception()  # If the caller was interrupted, asyncio need not complain about it.
-        self._wakeups.put(None)
-
-
-class _Runner:
-    """Runs coroutine functions on the background loop."""
-
-    def __init__(self) -> None:
-        self._pid = os.getpid()
-        with _starting:
-            self.loop = _start_loop(self._pid)
-
-    @property
-    def is_alive(self) -> bool:
-        """The loop's thread survives neither a fork nor the start of the interpreter's exit."""
-        return os.getpid() == self._pid and not sys.is_finalizing()
-
-    def start(
-        self, work: Callable[[], Awaitable[Result]], wakeups: SimpleQueue[None]
-    ) -> _Job[Result]:
-        if not self.is_alive:
-            raise Error("a client cannot be used after a fork: connect again in the child process")
-        return _Job(self.loop, work, wakeups)
-
-    def run(self, work: Callable[[], Awaitable[Result]]) -> Result:
-        """Wait for the result. An exception in this thread, such as Ctrl-C, cancels the work."""
-        job = self.start(work, SimpleQueue())
-        try:
-            return job.result()
-        finally:
-            job.cancel()
-
-    def iterate(self, items: AsyncIterator[Result]) -> Iterator[Result]:
-        while (item := self.run(lambda: anext(items, None))) is not None:
-            yield item
-
 
 class BlockingRange:
     """A `Range` to iterate with `for`."""
 
-    def __init__(self, runner: _Runner, inner: Range) -> None:
+    def __init__(self, runner: Runner, inner: Range) -> None:
         self._runner, self._inner = runner, inner
 
     @property
@@ -160,9 +59,12 @@ class BlockingRange:
 
 
 class BlockingWatch:
-    """A `Watch` to iterate with `for`, and to start and end with `with`."""
+    """A `Watch` to iterate with `for`, and to end with `with`.
 
-    def __init__(self, runner: _Runner, inner: Watch) -> None:
+    Without a `start_revision`, creating it waits until a member has confirmed it.
+    """
+
+    def __init__(self, runner: Runner, inner: Watch) -> None:
         self._runner, self._inner = runner, inner
 
     def __enter__(self) -> Self:
@@ -194,7 +96,7 @@ class BlockingWatch:
 class BlockingCall(Generic[Request, Response]):
     """A `Call` to iterate with `for`."""
 
-    def __init__(self, runner: _Runner, inner: Call[Request, Response]) -> None:
+    def __init__(self, runner: Runner, inner: Call[Request, Response]) -> None:
         self._runner, self._inner = runner, inner
 
     def __enter__(self) -> Self:
@@ -224,7 +126,7 @@ class BlockingLease:
     when it ends. Call `check` between the steps of long work.
     """
 
-    def __init__(self, _runner: _Runner, inner: Lease, holder: _Job[None]) -> None:
+    def __init__(self, _runner: Runner, inner: Lease, holder: Job[None]) -> None:
         self.id, self.ttl = inner.id, inner.ttl
         self._inner, self._holder = inner, holder
 
@@ -233,13 +135,16 @@ class BlockingLease:
 
     def wait(self) -> None:
         """Block until the lease is lost, and then raise LeaseLost."""
+        self.check()
         self._holder.result()
 
 
 class BlockingLock:
-    """A `Lock` in a `with` block, which is not interrupted either; see `BlockingLease`."""
+    """A `Lock` in a `with` block. If it is lost, the block's next write raises LockLost, as do
+    `check` and the end of the block.
+    """
 
-    def __init__(self, runner: _Runner, inner: Lock, holder: _Job[None]) -> None:
+    def __init__(self, runner: Runner, inner: Lock, holder: Job[None]) -> None:
         self.key, self.revision, self.held = inner.key, inner.revision, inner.held
         self.acquired_revision = inner.acquired_revision
         self.lease = BlockingLease(runner, inner.lease, holder)
@@ -258,8 +163,8 @@ class BlockingLock:
 
 @contextmanager
 def _entered(
-    runner: _Runner, manager: AbstractAsyncContextManager[Result]
-) -> Iterator[tuple[Result, _Job[None]]]:
+    runner: Runner, manager: AbstractAsyncContextManager[Result]
+) -> Iterator[tuple[Result, Job[None]]]:
     """Keep an `async with` block open in a job. Yield the block's value, and that job."""
     values: list[Result] = []
     missing: list[LeaseNotFound] = []
@@ -284,12 +189,12 @@ def _entered(
         except LeaseNotFound as error:
             missing.append(error)
     finally:
-        if runner.is_alive:
+        if holder.is_alive:
             runner.loop.call_soon_threadsafe(leave.set)
             if not values:
                 holder.cancel()
             holder.wait()
-    if holder.is_done:
+    if holder.is_alive:
         holder.result()
 
 
@@ -307,7 +212,7 @@ def _calling(
 
 
 def _iterating(
-    method: Callable[Concatenate[Client, P], Result], wrap: Callable[[_Runner, Result], Wrapper]
+    method: Callable[Concatenate[Client, P], Result], wrap: Callable[[Runner, Result], Wrapper]
 ) -> Callable[Concatenate[BlockingClient, P], Wrapper]:
     @wraps(method)
     def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Wrapper:
@@ -316,24 +221,47 @@ def _iterating(
     return twin
 
 
+def _watching(
+    method: Callable[Concatenate[Client, P], Watch],
+) -> Callable[Concatenate[BlockingClient, P], BlockingWatch]:
+    @wraps(method)
+    def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch:
+        async def start() -> Watch:
+            watch = method(self._client, *args, **kwargs)
+            if watch._starting:
+                await asyncio.wait([watch._starting])  # The first read raises its error.
+            return watch
+
+        return BlockingWatch(self._runner, self._runner.run(start))
+
+    return twin
+
+
 def _holding(
     method: Callable[Concatenate[Client, P], AbstractAsyncContextManager[Result]],
-    wrap: Callable[[_Runner, Result, _Job[None]], Wrapper],
+    wrap: Callable[[Runner, Result, Job[None]], Wrapper],
 ) -> Callable[Concatenate[BlockingClient, P], AbstractContextManager[Wrapper]]:
     @wraps(method)
     @contextmanager
     def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Wrapper]:
-        with _entered(self._runner, method(self._client, *args, **kwargs)) as (value, holder):
+        with (
+            _entered(self._runner, method(self._client, *args, **kwargs)) as (value, holder),
+            # The lock was entered in the context of its job, which is not the caller's.
+            value._fenced() if isinstance(value, Lock) else nullcontext(),
+        ):
             yield wrap(self._runner, value, holder)
 
     return twin
 
 
 class BlockingClient:
-    """A `Client` without `async` and `await`, from `connect_blocking`. Threads can share it."""
+    """A `Client` without `async` and `await`, from `connect_blocking`.
+
+    Threads can share it, and the child of a fork can use it.
+    """
 
     def __init__(self, client: Client) -> None:
-        self._client, self._runner = client, _Runner()
+        self._client, self._runner = client, Runner()
 
     def __enter__(self) -> Self:
         return self
@@ -383,8 +311,8 @@ class BlockingClient:
     leader = _calling(Client.leader)
     range = _iterating(Client.range, BlockingRange)
     scan = _iterating(Client.scan, BlockingRange)
-    watch = _iterating(Client.watch, BlockingWatch)
-    observe = _iterating(Client.observe, _Runner.iterate)
+    watch = _watching(Client.watch)
+    observe = _iterating(Client.observe, Runner.iterate)
     lease = _holding(Client.lease, BlockingLease)
     lock = _holding(Client.lock, BlockingLock)
     campaign = _holding(Client.campaign, BlockingLock)

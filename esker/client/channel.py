@@ -2,28 +2,38 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Awaitable, Callable
 from copy import copy
 from dataclasses import replace
+from functools import partial
 from typing import Any, Generic, Self, TypeVar, Unpack
 
+from esker.client import fence
 from esker.client.codec import decode, encode
 from esker.client.connection import Stream
 from esker.client.errors import (
     Error,
     InvalidSettings,
     RequestTooLarge,
+    Unavailable,
     error_of_cancellation,
 )
-from esker.client.pool import Pool, exchange, expect
+from esker.client.history import History
+from esker.client.pool import Link, Pool, exchange, expect
 from esker.client.retry import Retries, is_read
 from esker.client.settings import Options, Settings, parse_endpoints
 from esker.client.tls import make_context
 from esker.node.api import rpcs, status
-from esker.node.api.messages import RangeRequest, TxnRequest, WatchResponse
+from esker.node.api.messages import RangeRequest, RangeResponse, TxnRequest, WatchResponse
 from esker.node.api.rpcs import Kind, Rpc
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
+Result = TypeVar("Result")
+
+starting_watches: dict[asyncio.Task[Any], frozenset[str]] = {}
+"""The tasks that start a watch at the current revision, with the endpoints that each may use."""
 
 
 class Call(Generic[Request, Response]):
@@ -32,8 +42,9 @@ class Call(Generic[Request, Response]):
     Nothing is retried once the call is open. A `with` block closes it.
     """
 
-    def __init__(self, rpc: Rpc[Request, Response], stream: Stream) -> None:
+    def __init__(self, rpc: Rpc[Request, Response], stream: Stream, pool: Pool) -> None:
         self._rpc, self._stream = rpc, stream
+        self._pool = pool  # Dropping it would close the connection.
         self._peeked: Response | None = None
 
     def __enter__(self) -> Self:
@@ -102,6 +113,7 @@ class Channel:
         if settings.has_tls_files:
             make_context(settings, "h2")  # Report a bad file now, instead of as a failed call.
         self._pool = Pool(settings)
+        self._connect_timeout: float | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -149,16 +161,43 @@ class Channel:
             Rejected: The server rejected the request.
             Unavailable: No member could serve it in time.
             OutcomeUnknown: It is a write that may or may not have been applied.
+            LockLost: It is a write in the block of a lock that has been lost. It was not applied.
         """
         request = rpc.request() if request is None else request
-        data, is_duplex = self._encode(rpc, request), rpc.kind is Kind.DUPLEX
-        retries = self._retries(is_write=not is_read(rpc, request), idempotent=idempotent)
+        if locks := fence.locks_for(self._pool, rpc, request):
+            guarded = fence.guard(request, locks)
+            check = partial(fence.check, locks)
+            result = await self._call(rpcs.TXN, guarded, idempotent=idempotent, check=check)
+            response: Response = fence.unwrap(request, locks, result)
+            return response
+        return await self._call(rpc, request, idempotent=idempotent)
+
+    async def _call(
+        self,
+        rpc: Rpc[Request, Response],
+        request: Request,
+        *,
+        idempotent: bool = False,
+        check: Callable[[], None] = lambda: None,
+    ) -> Response:
+        """Like `call`, without a fence. `check` may raise an Error to prevent an attempt."""
+        data, is_write = self._encode(rpc, request), not is_read(rpc, request)
+        retries = self._retries(is_write=is_write, idempotent=idempotent)
+        if is_write and starting_watches:
+            await self._wait_for_watches()
+
+        async def send(link: Link, needs_leader: bool) -> Response:
+            check()
+            response = await self._exchange(link, rpc, data, needs_leader=needs_leader)
+            if needs_leader:
+                self._history.note(response)
+            return response
+
         while True:
             endpoint = self._pool.choose(self.endpoints)
             try:
-                stream = await self._start(endpoint, rpc, request)
-                response = await exchange(stream, data, self.settings.timeout, duplex=is_duplex)
-                return decode(rpc.response, response)
+                check()
+                return await self._attempt(endpoint, _needs_leader(rpc, request), send)
             except Error as error:
                 await retries.after(endpoint, error)
 
@@ -181,18 +220,77 @@ class Channel:
         self, endpoint: str, rpc: Rpc[Request, Response], request: Request
     ) -> Call[Request, Response]:
         data = self._encode(rpc, request)
-        call = Call(rpc, await self._start(endpoint, rpc, request))
-        try:
-            await call._begin(data, self.settings.timeout)
-        except BaseException:
-            call.close()
-            raise
-        return call
 
-    async def _start(self, endpoint: str, rpc: Rpc[Any, Any], request: object) -> Stream:
-        # Operators need most of these two services precisely when there is no leader.
-        is_local = rpc.service in ("Maintenance", "Cluster") or _is_serializable(request)
-        return await self._pool.start(endpoint, rpc.grpc_path, needs_leader=not is_local)
+        async def begin(link: Link, needs_leader: bool) -> Call[Request, Response]:
+            call = Call(rpc, link.start(rpc.grpc_path, needs_leader=needs_leader), self._pool)
+            try:
+                await call._begin(data, self.settings.timeout)
+            except BaseException:
+                call.close()
+                raise
+            return call
+
+        return await self._attempt(endpoint, _needs_leader(rpc, request), begin)
+
+    async def _attempt(
+        self, endpoint: str, needs_leader: bool, work: Callable[[Link, bool], Awaitable[Result]]
+    ) -> Result:
+        """Do `work` on a link, and tell the pool how that went. What needs a leader first finds out
+        whether the history was replaced.
+        """
+        link = await self._pool.connect(endpoint, self._connect_timeout)
+        try:
+            if needs_leader and (history := self._history) not in link.verified:
+                await history.verify(partial(self._read, link))
+                link.verified.add(history)
+            result = await work(link, needs_leader)
+        except Unavailable:
+            self._pool.suspect(link)
+            raise
+        if needs_leader:
+            self._pool.record_success(link)
+        return result
+
+    async def _read(self, link: Link, request: RangeRequest) -> RangeResponse:
+        try:
+            return await self._exchange(link, rpcs.RANGE, encode(request), needs_leader=True)
+        except Error as error:
+            error.maybe_applied = False  # The call that this read precedes was not sent.
+            raise
+
+    async def _exchange(
+        self, link: Link, rpc: Rpc[Any, Response], data: bytes, *, needs_leader: bool
+    ) -> Response:
+        stream = link.start(rpc.grpc_path, needs_leader=needs_leader)
+        duplex = rpc.kind is Kind.DUPLEX
+        response = await exchange(stream, data, self.settings.timeout, duplex=duplex)
+        return decode(rpc.response, response)
+
+    async def _wait_for_watches(self) -> None:
+        """Keep a write from overtaking the watches that were created on this loop before it.
+
+        A watch that lacks one of these endpoints may have to wait for a member that is down.
+        """
+        loop = asyncio.get_running_loop()
+        limits = self.settings.timeout, self.settings.retry_timeout
+        earlier = [
+            task
+            for task, endpoints in starting_watches.copy().items()
+            if task.get_loop() is loop and endpoints.issuperset(self.endpoints)
+        ]
+        timeout = None if None in limits else sum(filter(None, limits))
+        if earlier and (await asyncio.wait(earlier, timeout=timeout))[1]:
+            raise Unavailable("the write was not sent, because an earlier watch has not started")
+
+    @property
+    def _history(self) -> History:
+        return self._pool.histories[self.endpoints]
+
+    def _hurried(self, seconds: float) -> Self:
+        """Return a view that gives each member at most `seconds` to connect, and to respond."""
+        view = self.with_options(timeout=min(seconds, self.settings.timeout or seconds))
+        view._connect_timeout = seconds
+        return view
 
     def _retries(self, *, is_write: bool, idempotent: bool = False) -> Retries:
         return Retries(
@@ -208,6 +306,11 @@ class Channel:
             text = f"the request is larger than --max-request-bytes ({len(data)} vs. {limit})"
             raise RequestTooLarge(text, status.RESOURCE_EXHAUSTED)
         return data
+
+
+def _needs_leader(rpc: Rpc[Any, Any], request: object) -> bool:
+    # Operators need most of these two services precisely when there is no leader.
+    return not (rpc.service in ("Maintenance", "Cluster") or _is_serializable(request))
 
 
 def _is_serializable(request: object) -> bool:

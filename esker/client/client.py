@@ -9,12 +9,13 @@ from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.channel import Channel
+from esker.client.claims import find_claim, follow_leaders
 from esker.client.leases import Lease, hold_lease
-from esker.client.locks import Lock, follow_leaders, hold_lock, queue_of
+from esker.client.locks import Lock, hold_lock
 from esker.client.op import Data, HasId, Operation, TxnResult, key_range, to_bytes
 from esker.client.ranges import Range
 from esker.client.watch import Watch
-from esker.mvcc.kv import KeyValue, SortOrder
+from esker.mvcc.kv import KeyValue
 from esker.node.api import rpcs
 from esker.node.api.messages import (
     Compare,
@@ -29,9 +30,9 @@ from esker.node.api.messages import (
 class Client(Channel):
     """A client for esker or etcd, from `connect`. It connects on first use.
 
-    Any number of tasks can share a client, as long as they run on one event loop. Keys and values
-    may be `str`, which is encoded as UTF-8, or `bytes`; they are always returned as `bytes`. All
-    methods raise as `call` does.
+    Any number of tasks can share a client. On another event loop, or in the child of a fork, it
+    connects again. Keys and values may be `str`, which is encoded as UTF-8, or `bytes`; they are
+    always returned as `bytes`. All methods raise as `call` does.
     """
 
     async def get(
@@ -156,9 +157,9 @@ class Client(Channel):
         If this process dies, the lease's keys are deleted after `ttl`, in whole seconds.
 
         Raises:
-            LeaseLost: The lease was revoked, or could not be renewed in time. The block is canceled
-                at its current `await`, before the lease can expire. A revocation is noticed at the
-                next renewal, within a third of `ttl`.
+            LeaseLost: The lease was revoked, could not be renewed in time, or the cluster was
+                restored. The block is canceled at its current `await`, before the lease can expire.
+                A revocation is noticed at the next renewal, within a third of `ttl`.
         """
         return hold_lease(self, ttl)
 
@@ -167,13 +168,17 @@ class Client(Channel):
     ) -> AbstractAsyncContextManager[Lock]:
         """Wait for a lock, and hold it during an `async with` block. Clients get it in turn.
 
+        The block's writes through this client are applied only while the lock is held.
+
         Args:
-            name: The lock's name. Every key under `name/` is a claim, so keep data elsewhere.
+            name: The lock's name. Its claims are keys under `name/`.
             ttl: Seconds until the lock is released if this process dies or is cut off.
-            wait: Seconds to wait for the current holder. The default is no limit.
+            wait: Seconds until the block must be entered, outages included. The default is no
+                limit. The cluster gets at least a second to respond, or `timeout` if this is 0.
 
         Raises:
-            LockBusy: The time to `wait` is up.
+            LockBusy: The time to `wait` is up, and another client was ahead.
+            Unavailable: The cluster did not say in time whether one was.
             LockLost: The lease or the key was lost, while waiting or afterwards. The block is
                 canceled at its current `await`.
         """
@@ -190,7 +195,7 @@ class Client(Channel):
 
     async def leader(self, name: Data) -> KeyValue | None:
         """Return the key and value of an election's leader, or None if it has no candidate."""
-        found = (await self.call(rpcs.RANGE, queue_of(to_bytes(name), SortOrder.ASCEND))).kvs
+        found = (await find_claim(self, to_bytes(name))).kvs
         return found[0] if found else None
 
     def observe(self, name: Data) -> AsyncIterator[LeaderResponse]:

@@ -7,6 +7,7 @@ Its job in the retry policy is to tell two failures apart. If the server never p
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from base64 import b64decode
 from collections import deque
@@ -14,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import cast
 from urllib.parse import unquote
+from weakref import WeakSet
 
 from h2 import events
 from h2.config import H2Configuration
@@ -23,8 +25,15 @@ from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 
 from esker.client.codec import decode_details
-from esker.client.errors import Error, InvalidSettings, Unreachable, ambiguous, error_of
-from esker.client.settings import Address, Settings
+from esker.client.errors import (
+    Error,
+    InvalidSettings,
+    Unreachable,
+    ambiguous,
+    error_of,
+    error_of_http_status,
+)
+from esker.client.settings import Address, Settings, log
 from esker.client.tls import describe_failure, make_context
 from esker.node.api import status
 
@@ -52,11 +61,12 @@ class Stream:
     - `_unacknowledged`: received bytes that the server has not been allowed to replace. They are
       acknowledged only while `_messages` is empty, which is what slows the server down.
     - `_outgoing`: what waits for the server's flow control.
+    - `is_resumable`: its owner loses nothing by opening it again elsewhere.
     """
 
     def __init__(self, connection: Connection, stream_id: int) -> None:
         self.id = stream_id
-        self.has_ended = False
+        self.has_ended = self.is_resumable = False
         self.connection = connection
         self._error: Error | None = None
         self._messages: deque[bytes] = deque()
@@ -136,12 +146,13 @@ class Stream:
     def on_headers(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
         """Handle the headers or the trailers. Whichever has a gRPC status ends the call."""
         fields = dict(headers)
-        if fields.get(b":status", b"200") != b"200":
-            # A proxy may say this after it has forwarded the request.
-            reason = f"HTTP status {fields[b':status'].decode(errors='replace')}"
-            self.end(ambiguous(self.connection.unreachable(reason)))
-        elif (code := fields.get(b"grpc-status")) not in (None, b"0"):
+        http_status = fields.get(b":status")
+        is_grpc = fields.get(b"content-type", b"").startswith(b"application/grpc")
+        if (code := fields.get(b"grpc-status")) not in (None, b"0"):
             self.end(_error_in(fields))
+        elif http_status is not None and not (http_status == b"200" and is_grpc):
+            text = http_status.decode(errors="replace")
+            self.end(error_of_http_status(text, self.connection.endpoint))
         elif code is not None:
             truncated = self.connection.unreachable("the response was truncated")
             self.end(ambiguous(truncated) if self._partial else None)
@@ -178,10 +189,16 @@ class Connection(asyncio.Protocol):
     """A connection to one endpoint. Create it with `dial`.
 
     A retired connection finishes its calls, takes no new ones, and then closes.
+
+    - `ping_seconds`: the silence after which it pings. The next connection starts with this value.
+    - `_goodbye`: the reason that the server has given for closing it.
     """
 
-    def __init__(self, endpoint: str, address: Address, settings: Settings) -> None:
+    def __init__(
+        self, endpoint: str, address: Address, settings: Settings, ping_seconds: float
+    ) -> None:
         self.endpoint, self.settings = endpoint, settings
+        self.ping_seconds = max(ping_seconds, settings.keepalive_time, PING_SECONDS_MIN)
         self.loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[None] = self.loop.create_future()
         # We write our own headers and read only four of the server's, so checking them is waste.
@@ -201,27 +218,24 @@ class Connection(asyncio.Protocol):
         self._buffer = b""
         self._unacknowledged = 0
         self._has_settings = self._is_retired = self._is_flush_due = False
-        self._failure = ""
+        self._failure = self._goodbye = ""
         self._ready = asyncio.Event()
         self._heard_at = self.loop.time()
         self._pinged_at = 0.0
         self._keepalive: asyncio.TimerHandle | None = None
 
     @classmethod
-    async def dial(cls, endpoint: str, settings: Settings) -> Connection:
+    async def dial(cls, endpoint: str, settings: Settings, ping_seconds: float) -> Connection:
         """Connect, and wait until the server speaks HTTP/2. A frozen member still accepts
         connections, and a request sent to it would have an unknown outcome.
 
         Raises Unreachable.
         """
         address = settings.address_of(endpoint)
-        connection = cls(endpoint, address, settings)
+        connection = cls(endpoint, address, settings, ping_seconds)
         try:
-            context = make_context(settings, "h2") if address.is_tls else None
             async with asyncio.timeout(settings.dial_timeout):
-                transport, _ = await connection.loop.create_connection(
-                    lambda: connection, address.host, address.port, ssl=context
-                )
+                transport = await connection._connect()
                 try:
                     await connection._ready.wait()
                 except BaseException:
@@ -232,6 +246,17 @@ class Connection(asyncio.Protocol):
         if connection._failure:
             raise connection.unreachable(connection._failure)
         return connection
+
+    async def _connect(self) -> asyncio.Transport:
+        host, port, is_tls, path = self._address
+        context = make_context(self.settings, "h2") if is_tls else None
+        if path:
+            opening = self.loop.create_unix_connection(
+                lambda: self, path, ssl=context, server_hostname=host if is_tls else None
+            )
+        else:
+            opening = self.loop.create_connection(lambda: self, host, port, ssl=context)
+        return (await opening)[0]
 
     @property
     def is_usable(self) -> bool:
@@ -264,7 +289,13 @@ class Connection(asyncio.Protocol):
     def retire(self) -> None:
         self._is_retired = True
         if not self._streams:
-            self.close("the connection was closed")
+            self.close(self._goodbye or "the connection was closed")
+
+    def evict(self) -> None:
+        """Fail the resumable streams, so that they move to another connection."""
+        for stream in list(self._streams.values()):
+            if stream.is_resumable:
+                stream.end(self.unreachable("other calls have failed here"))
 
     def close(self, reason: str) -> None:
         """Close the connection now, and fail its calls with `reason`."""
@@ -277,6 +308,19 @@ class Connection(asyncio.Protocol):
             self._ready.set()
             self._flush()  # This may cancel a call that the server has not started yet.
             self._transport.abort()
+
+    def disown(self) -> None:
+        """In the child of a fork, fail the calls without touching the parent's loop or socket.
+
+        The descriptor is replaced instead of closed, because the transport still has its number.
+        """
+        if not self._failure:
+            self._failure, self._is_retired = "the connection belongs to the parent process", True
+            for stream in self._streams.values():
+                stream.has_ended, stream._error = True, ambiguous(self.unreachable(self._failure))
+            with socket.socket() as unconnected, suppress(OSError, AttributeError):
+                number = self._transport.get_extra_info("socket").fileno()
+                os.dup2(unconnected.fileno(), number, inheritable=False)
 
     def unreachable(self, reason: str) -> Unreachable:
         return Unreachable({self.endpoint: reason})
@@ -311,7 +355,7 @@ class Connection(asyncio.Protocol):
         if self._pinged_at > self._heard_at:
             self.close("the member stopped responding")
         elif self._streams:
-            wait = self._heard_at + max(self.settings.keepalive_time, PING_SECONDS_MIN) - now
+            wait = self._heard_at + self.ping_seconds - now
             if wait <= 0:
                 self.h2.ping(b"esker...")
                 self.flush_soon()
@@ -322,6 +366,7 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        _connections.add(self)
         with suppress(OSError):  # The server may have closed the connection already.
             # An idle connection must not be pinged, but firewalls forget a silent one.
             sock = transport.get_extra_info("socket")
@@ -337,7 +382,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._has_settings:
-            self.close(describe_failure(exc) if exc else "connection lost")
+            self.close(self._goodbye or (describe_failure(exc) if exc else "connection lost"))
         elif self._address.is_tls:
             self.close(describe_failure(exc or ConnectionError(), secure=True))
         else:
@@ -367,18 +412,26 @@ class Connection(asyncio.Protocol):
             if end > len(buffer):
                 break
             if buffer[start + 3] == _GOAWAY_FRAME:
-                payload = buffer[start + _FRAME_HEADER_BYTES : end]
-                self._on_goaway(int.from_bytes(payload[:4]) & 0x7FFF_FFFF)
+                self._on_goaway(buffer[start + _FRAME_HEADER_BYTES : end])
             else:
                 for event in self.h2.receive_data(buffer[start:end]):
                     self._on_event(event)
             start = end
         self._buffer = buffer[start:]
 
-    def _on_goaway(self, last_stream_id: int) -> None:
+    def _on_goaway(self, payload: bytes) -> None:
+        last_stream_id = int.from_bytes(payload[:4]) & 0x7FFF_FFFF
+        code, said = int.from_bytes(payload[4:8]), payload[8:].decode(errors="replace")
+        if code or (said and not last_stream_id):
+            said = "".join(filter(str.isprintable, said)) or f"HTTP/2 error code {code}"
+            self._goodbye = f"the member closed the connection: {said}"
+        if (code, said) == (ErrorCodes.ENHANCE_YOUR_CALM, "too_many_pings"):
+            self.ping_seconds *= 2
+            self._goodbye += f"; from now on, it is pinged every {self.ping_seconds:g} s"
+            log.warning("%s: %s", self.endpoint, self._goodbye)
         for stream in list(self._streams.values()):
             if stream.id > last_stream_id:
-                stream.end(self.unreachable("the member is shutting down"))
+                stream.end(self.unreachable(self._goodbye or "the member is shutting down"))
         self.retire()
 
     def _on_event(self, event: events.Event) -> None:
@@ -408,12 +461,25 @@ class Connection(asyncio.Protocol):
                     each.send_queued()
 
 
+_connections: WeakSet[Connection] = WeakSet()
+
+
+def _disown_all() -> None:
+    """A child must not read its parent's responses, or keep its connections open."""
+    for connection in _connections:
+        connection.disown()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_disown_all)
+
+
 def _not_http2(greeting: bytes) -> str:
-    """Say what is wrong with a server's first bytes, unless they may begin a SETTINGS frame."""
+    """Say what is wrong with a server's first bytes, unless they may begin SETTINGS or GOAWAY."""
     if greeting.startswith(b"HTTP/1.1 503"):
         return WAITING
     if greeting.startswith(b"HTTP/"):
         return "the server speaks HTTP/1 here, not gRPC (try https:// or its gRPC port)"
-    if len(greeting) > 3 and greeting[3] != _SETTINGS_FRAME:
+    if len(greeting) > 3 and greeting[3] not in (_SETTINGS_FRAME, _GOAWAY_FRAME):
         return "the server does not speak gRPC (if it uses TLS, try https://)"
     return ""

@@ -120,6 +120,10 @@ class Compacted(Rejected):
         return self.cancellation.compact_revision if self.cancellation else 0
 
 
+class Restored(Compacted):
+    """The cluster's history was replaced, as by a restore. Read everything again."""
+
+
 class FutureRevision(Rejected):
     """The revision is newer than the cluster's."""
 
@@ -284,7 +288,31 @@ def error_of(code: int, message: str, details: Mapping[str, str] | None = None) 
         if "received message larger than max" in message:
             return RequestTooLarge(message, code)
         return ambiguous(Error(message, code))  # It may be the response that was too large.
-    return Rejected(message, code, details)
+    return (PermissionDenied if code == status.PERMISSION_DENIED else Rejected)(
+        message, code, details
+    )
+
+
+_BY_HTTP_STATUS: dict[str, tuple[type[Error], int]] = {
+    "400": (Rejected, status.INTERNAL),
+    "401": (Rejected, status.UNAUTHENTICATED),
+    "403": (PermissionDenied, status.PERMISSION_DENIED),
+    "404": (Unimplemented, status.UNIMPLEMENTED),
+    "429": (TooManyRequests, status.UNAVAILABLE),
+}
+
+
+def error_of_http_status(http_status: str, endpoint: str) -> Error:
+    """Return the exception for a response that is not gRPC's, with the code that gRPC gives it.
+
+    A proxy may send any status but those above after it has forwarded the request.
+    """
+    reason = f"HTTP status {http_status}, and no gRPC response"
+    if http_status in _BY_HTTP_STATUS:
+        kind, code = _BY_HTTP_STATUS[http_status]
+        return kind(f"{endpoint}: {reason}", code)
+    is_outage = http_status in ("502", "503", "504")
+    return ambiguous((Unavailable if is_outage else Error)(f"{endpoint}: {reason}"))
 
 
 def error_of_cancellation(response: WatchResponse) -> Error:

@@ -8,6 +8,7 @@ cluster is interrupted before anyone else can take its place.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -27,6 +28,9 @@ _REVOKE_SECONDS = 5.0
 """How long leaving a block may wait for an election."""
 _GONE = "it has expired or was revoked"
 
+_revocations: set[asyncio.Task[None]] = set()
+"""Those in progress, which may have outlived their block."""
+
 
 class Lease:
     """A lease that is kept alive for the duration of a block.
@@ -38,10 +42,10 @@ class Lease:
 
     def __init__(self, channel: Channel, lease_id: int, ttl: int, lost: type[LeaseLost]) -> None:
         self.id, self.ttl = lease_id, ttl
-        timeout = min(ttl / _ATTEMPTS_PER_TTL, channel.settings.timeout or ttl)
-        self._channel = channel.with_options(timeout=timeout, retry_timeout=None)
+        self._channel = channel._hurried(ttl / _ATTEMPTS_PER_TTL).with_options(retry_timeout=None)
         self._lost = lost
-        self._loop = asyncio.get_running_loop()
+        self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
+        self._revoke_seconds: float | None = None
         self._renewed_at = 0.0
         self._scope: asyncio.Timeout | None = None
         self._tasks: list[asyncio.Task[None]] = []
@@ -53,12 +57,15 @@ class Lease:
 
         A block is interrupted only at an `await`, so call this after long synchronous work.
         """
+        if self._pid != os.getpid():
+            raise self._lost(f"lease {self.id:x} belongs to the parent process")
         if self._reason or self._loop.time() >= self._deadline:
             reason = self._reason or "it could not be renewed in time"
             raise self._lost(f"lease {self.id:x} was lost: {reason}") from self._cause
 
     async def wait(self) -> None:
         """Wait until the lease is lost. Use it in a block that has nothing else to do."""
+        self.check()
         await asyncio.wait(self._tasks, return_when=asyncio.FIRST_COMPLETED)
         self.check()
 
@@ -70,17 +77,23 @@ class Lease:
         """Run `work` in the background. If it returns, the lease is lost for the reason given."""
 
         def on_done(task: asyncio.Task[Any]) -> None:
-            if task.cancelled() or self._reason:
-                return
-            if task.exception() is None:
-                self._reason = task.result()
-            else:
-                self._reason, self._cause = str(task.exception()) or "an error", task.exception()
-            self._interrupt_at(self._loop.time())
+            if not task.cancelled():
+                error = task.exception()
+                self._lose((str(error) or "an error") if error else task.result(), error)
 
         task: asyncio.Task[Any] = asyncio.create_task(work)
         task.add_done_callback(on_done)
         self._tasks.append(task)
+
+    def _lose(self, reason: str, cause: BaseException | None = None) -> None:
+        """Interrupt the block. Any thread may call this."""
+        if not self._reason:
+            self._reason, self._cause = reason, cause or self._cause
+            self._loop.call_soon_threadsafe(self._interrupt_at, 0)
+
+    def _on_restore(self) -> None:
+        """Even if the snapshot has the lease, it may lack its keys, or have an older claim."""
+        self._lose(self._channel._history.problem)
 
     def _interrupt_at(self, when: float) -> None:
         if self._scope is not None and not self._scope.expired():
@@ -114,15 +127,21 @@ class Lease:
 
     async def _end(self) -> None:
         """Stop the background tasks, and revoke the lease."""
+        self._channel._history.observers.discard(self._on_restore)
+        if self._pid != os.getpid():
+            return
         self._reason = self._reason or "its block has ended"
         for task in self._tasks:
             task.cancel()
-        self._tasks.append(asyncio.create_task(self._revoke()))
+        revoking = asyncio.create_task(self._revoke())
+        _revocations.add(revoking)
+        revoking.add_done_callback(_revocations.discard)
+        tasks = [*self._tasks, revoking]
         try:
-            await asyncio.wait(self._tasks)
+            await asyncio.wait(tasks, timeout=self._revoke_seconds)
         except asyncio.CancelledError:
             # etcd drops a canceled request, and a lock would stay held for its whole TTL.
-            await asyncio.wait(self._tasks)
+            await asyncio.wait(tasks, timeout=self._revoke_seconds)
             raise
 
     async def _revoke(self) -> None:
@@ -137,20 +156,26 @@ class Lease:
 
 @asynccontextmanager
 async def hold_lease(
-    channel: Channel, ttl: int, lost: type[LeaseLost] = LeaseLost
+    channel: Channel, ttl: int, lost: type[LeaseLost] = LeaseLost, granter: Channel | None = None
 ) -> AsyncIterator[Lease]:
-    """Grant a lease, keep it alive during the block, and revoke it. A loss raises `lost`."""
+    """Grant a lease, keep it alive during the block, and revoke it. A loss raises `lost`.
+
+    `granter` is a view of `channel` with other timeouts for the grant.
+    """
     if not isinstance(ttl, int):
         raise TypeError(f"`ttl` must be a whole number of seconds, not {ttl!r}")
     loop = asyncio.get_running_loop()
     sent_at = loop.time()
     # A grant whose response is lost only leaves a lease without keys behind, which expires.
     try:
-        granted = await channel.call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True)
+        granted = await (granter or channel).call(
+            rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True
+        )
     except OutcomeUnknown as error:
         raise Unavailable(f"no lease was granted: {error.__cause__}") from error.__cause__
     lease = Lease(channel, granted.ID, granted.TTL, lost)
     lease._renewed_at = sent_at
+    channel._history.observers.add(lease._on_restore)
     try:
         if loop.time() - sent_at > lease.ttl / _RENEWALS_PER_TTL:
             await lease._renew(channel)  # Retries have used up much of the time that we count.

@@ -1,35 +1,31 @@
-"""Locks and elections: leased keys that queue under a name.
-
-    migrate/1f42   created at revision 7    holds the lock, because it is the oldest
-    migrate/1f43   created at revision 9    watches the key before it
-
-The keys are those of etcd's Go client and of the Lock and Election services, so all of them exclude
-each other. The queue is kept here rather than by those services, because a member withdraws the key
-of a client that it loses, and a failover would cost the client its place.
-"""
+"""Holding a lock or a leadership: entering the queue of `claims`, and waiting for a turn."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
-
-from msgspec.structs import replace
+import os
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
+from typing import NoReturn
 
 from esker.client import op
 from esker.client.channel import Channel
+from esker.client.claims import find_claim, key_of
 from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Unavailable
+from esker.client.fence import fenced
 from esker.client.leases import Lease, hold_lease
 from esker.client.op import Condition, Data, TxnResult
 from esker.client.watch import Watch
-from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
+from esker.mvcc.kv import KeyValue
 from esker.node.api import rpcs
-from esker.node.api.messages import (
-    FilterType,
-    LeaderResponse,
-    RangeRequest,
-    WatchCreateRequest,
-)
+from esker.node.api.messages import FilterType, RangeRequest, WatchCreateRequest
+
+ENTRY_SECONDS_MIN = 1.0
+"""The cluster has this long to say whether a lock is free, however short `wait` is."""
+_WITHDRAW_SECONDS = 0.5
+"""How long a client that gives up waits for its claim to be deleted. That continues afterwards."""
+_POLL_SECONDS = 2.0
+"""A waiter also reads this often, because a sick member just leaves its watch silent."""
 
 
 class Lock:
@@ -50,7 +46,9 @@ class Lock:
 
     @property
     def held(self) -> Condition:
-        """The condition that the lock is still held, to fence a write: `when=[lock.held]`."""
+        """The condition that the lock is still held. The block's own writes get it implicitly; use
+        `when=[lock.held]` in another client or thread.
+        """
         return op.create_revision(self.key) == self.revision
 
     def check(self) -> None:
@@ -64,14 +62,25 @@ class Lock:
     async def proclaim(self, value: Data) -> None:
         """Change the value that observers of an election see. Raises LockLost."""
         request = op.txn(when=[self.held], then=[op.put(self.key, value, lease=self.lease)])
-        if not (await self._channel.call(rpcs.TXN, request)).succeeded:
-            raise LockLost(f"the key {self.key!r} was deleted")
+        if not (await self._channel._call(rpcs.TXN, request)).succeeded:
+            self._lose()
 
+    @contextmanager
+    def _fenced(self) -> Iterator[None]:
+        with fenced(self._channel._pool, self.key.rpartition(b"/")[0], self):
+            yield
+            self._check_in_this_process()
 
-def queue_of(name: bytes, order: SortOrder) -> RangeRequest:
-    """Return the request for the oldest (ASCEND) or the newest (DESCEND) key in a queue."""
-    request = op.get(name + b"/", prefix=True)
-    return replace(request, limit=1, sort_order=order, sort_target=SortTarget.CREATE)
+    def _check_in_this_process(self) -> None:
+        """The child of a fork sees no renewals, so only the cluster can check its writes."""
+        if self.lease._pid == os.getpid():
+            self.check()
+
+    def _lose(self) -> NoReturn:
+        reason = f"the key {self.key!r} was deleted"
+        if self.lease._pid == os.getpid():
+            self.lease._lose(reason)
+        raise LockLost(reason)
 
 
 @asynccontextmanager
@@ -79,77 +88,74 @@ async def hold_lock(
     channel: Channel, name: bytes, value: bytes, ttl: int, wait: float | None
 ) -> AsyncIterator[Lock]:
     """Queue under `name`, and hold the lock during the block. Revoking the lease releases it."""
-    async with hold_lease(channel, ttl, LockLost) as lease:
-        key = b"%b/%x" % (name, lease.id)
-        own = await _enter_queue(channel.with_options(retry_timeout=lease.ttl), key, value, lease)
-        # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
-        patient = channel.with_options(retry_timeout=None)
-        lock = Lock(channel, key, own.create_revision, lease)
-        lease._guard(_until_deleted(patient, own))
-        lock.acquired_revision = await _wait_for_turn(patient, name, lock, wait)
-        lease.check()
-        yield lock
+    started = asyncio.get_running_loop().time()
+    limit = channel.settings.timeout if wait == 0 else wait and max(wait, ENTRY_SECONDS_MIN)
+    # Leave time for a second member.
+    entering = channel._hurried(limit / 2) if limit and len(channel.endpoints) > 1 else channel
+    entry, ahead = asyncio.timeout(limit), None
+    try:
+        async with entry, hold_lease(channel, ttl, LockLost, entering) as lease:
+            lease._revoke_seconds = None if wait is None else _WITHDRAW_SECONDS
+            own = await _enter_queue(entering, key_of(name, lease.id), value, lease)
+            lock = Lock(channel, own.key, own.create_revision, lease)
+            # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
+            lease._guard(_until_deleted(channel.with_options(retry_timeout=None), own))
+            patient = entering.with_options(retry_timeout=None)
+            while (found := await find_claim(patient, name, before=lock.revision)).kvs:
+                ahead = found.kvs[0]
+                entry.reschedule(None if wait is None else started + wait)
+                await _until_deleted(patient, ahead, _POLL_SECONDS)
+            if ahead and not await _exists(patient, own):  # The guard's watch may be behind.
+                lock._lose()
+            lease.check()
+            entry.reschedule(None)
+            lock.acquired_revision, lease._revoke_seconds = found.revision, None
+            with lock._fenced():
+                yield lock
+    except TimeoutError:
+        if not entry.expired():
+            raise  # It is the block's own.
+        if ahead is None:
+            raise Unavailable(f"no member said in time whether the lock {name!r} is free") from None
+        problem = f"another client holds the lock {name!r}"
+        raise LockBusy(f"{problem}: the key {ahead.key!r} is ahead") from None
 
 
 async def _enter_queue(channel: Channel, key: bytes, value: bytes, lease: Lease) -> KeyValue:
     enter = op.txn(when=[op.missing(key)], then=[op.put(key, value, lease=lease)])
+    channel = channel.with_options(retry_timeout=lease.ttl)
     try:
-        response = await channel.call(rpcs.TXN, op.txn(then=[enter, op.get(key)]), idempotent=True)
+        response = await channel._call(rpcs.TXN, op.txn(then=[enter, op.get(key)]), idempotent=True)
     except OutcomeUnknown as error:  # If the key was written, it is deleted with the lease.
         raise Unavailable(f"could not queue {key!r}: {error.__cause__}") from error.__cause__
     return TxnResult.of(response).found(1)[0]
 
 
-async def _wait_for_turn(channel: Channel, name: bytes, lock: Lock, wait: float | None) -> int:
-    """Wait until no older key is left, and return the revision at which that was seen."""
-    deadline = None if wait is None else asyncio.get_running_loop().time() + wait
-    before = replace(queue_of(name, SortOrder.DESCEND), max_create_revision=lock.revision - 1)
-    while True:
-        response = await channel.call(rpcs.TXN, op.txn(when=[lock.held], then=[before]))
-        if not response.succeeded:
-            raise LockLost(f"the key {lock.key!r} was deleted")
-        predecessors = TxnResult.of(response).found(0)
-        if not predecessors:
-            return response.revision
-        try:
-            async with asyncio.timeout_at(deadline):
-                await _until_deleted(channel, predecessors[0])
-        except TimeoutError:
-            problem = f"another client holds the lock {name!r}"
-            raise LockBusy(f"{problem}: the key {predecessors[0].key!r} is ahead") from None
+async def _exists(channel: Channel, pair: KeyValue) -> int:
+    """Return a revision at which the key of `pair` has not been deleted yet, or else 0."""
+    now = await channel.call(rpcs.RANGE, RangeRequest(pair.key, keys_only=True))
+    return now.revision if now.kvs and now.kvs[0].create_revision == pair.create_revision else 0
 
 
-async def _until_deleted(channel: Channel, pair: KeyValue) -> str:
+async def _until_deleted(channel: Channel, pair: KeyValue, poll: float | None = None) -> str:
     """Wait until the key of `pair` is deleted, and return a sentence that says so."""
-    while True:
-        now = await channel.call(rpcs.RANGE, RangeRequest(pair.key, keys_only=True))
-        if not now.kvs or now.kvs[0].create_revision != pair.create_revision:
-            return f"the key {pair.key!r} was deleted"
-        deletes = WatchCreateRequest(pair.key, b"", now.revision + 1, filters=[FilterType.NOPUT])
+    while revision := await _exists(channel, pair):
+        deletes = WatchCreateRequest(pair.key, b"", revision + 1, filters=[FilterType.NOPUT])
         with suppress(Compacted):
             async with aclosing(Watch(channel, deletes)) as watch:
-                await anext(watch)
-            return f"the key {pair.key!r} was deleted"
+                await _next_event(watch, channel, pair, poll)
+            break
+    return f"the key {pair.key!r} was deleted"
 
 
-async def follow_leaders(channel: Channel, name: bytes) -> AsyncIterator[LeaderResponse]:
-    """Yield an election's leader, and then each new value and each new leader.
-
-    etcd's Observe RPC would do the same, but it stays silent about an expired token.
-    """
-    channel, last = channel.with_options(retry_timeout=None), None
+async def _next_event(watch: Watch, channel: Channel, pair: KeyValue, poll: float | None) -> None:
+    """Wait for an event of `watch`, or until a read finds that the key of `pair` is deleted."""
     while True:
-        found = await channel.call(rpcs.RANGE, queue_of(name, SortOrder.ASCEND))
-        leader = found.kvs[0] if found.kvs else None
-        if leader is not None and leader != last:
-            last = leader
-            yield LeaderResponse(found.revision, leader, header=found.header)
-        keys = op.key_range(leader.key) if leader else op.key_range(name + b"/", prefix=True)
-        with suppress(Compacted):
-            async with Watch(channel, WatchCreateRequest(*keys, found.revision + 1)) as watch:
-                async for event in watch:
-                    if leader is None or event.type is EventType.DELETE:
-                        break
-                    last = event.kv
-                    header = replace(found.header, revision=last.mod_revision)
-                    yield LeaderResponse(last.mod_revision, last, header=header)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(poll):
+                await anext(watch)
+                return
+        with suppress(Unavailable):
+            reader = channel._hurried(_POLL_SECONDS).with_options(retry_timeout=2 * _POLL_SECONDS)
+            if not await _exists(reader, pair):
+                return

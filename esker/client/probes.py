@@ -8,11 +8,11 @@ from __future__ import annotations
 import http.client
 import re
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
 
 from esker.client.errors import Error, Unreachable
-from esker.client.settings import Settings
+from esker.client.settings import Address, Settings
 from esker.client.tls import describe_failure, make_context
 from esker.node.net.tls_trust import presented_expiry
 from esker.node.runtime.sizes import NO_QUOTA_BYTES
@@ -25,14 +25,14 @@ def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
 
     etcd with `--listen-client-http-urls` has no pages on its gRPC port.
     """
-    host, port, is_tls = settings.address_of(endpoint)
-    timeout = settings.timeout
-    connection = http.client.HTTPConnection(host, port, timeout=timeout)
-    if is_tls:
-        context = make_context(settings, "http/1.1")
-        connection = http.client.HTTPSConnection(host, port, timeout=timeout, context=context)
+    address = settings.address_of(endpoint)
+    connection = http.client.HTTPConnection(address.host, address.port)
     try:
         with closing(connection):
+            connection.sock = _connect(address, settings.timeout)
+            if address.is_tls:
+                context = make_context(settings, "http/1.1")
+                connection.sock = context.wrap_socket(connection.sock, server_hostname=address.host)
             connection.request("GET", path)
             response = connection.getresponse()
             if response.status != http.client.OK:
@@ -40,6 +40,17 @@ def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
             return response.read()
     except (OSError, http.client.HTTPException) as error:
         raise Unreachable({endpoint: describe_failure(error)}) from error
+
+
+def _connect(address: Address, timeout: float | None) -> socket.socket:
+    if not address.path:
+        return socket.create_connection((address.host, address.port), timeout)
+    with ExitStack() as on_error:
+        connection = on_error.enter_context(socket.socket(socket.AF_UNIX))
+        connection.settimeout(timeout)
+        connection.connect(address.path)
+        on_error.pop_all()
+    return connection
 
 
 def read_gauge(settings: Settings, endpoint: str, name: str) -> float:
@@ -57,14 +68,16 @@ def certificate_expiry(settings: Settings, endpoint: str) -> float | None:
     The certificate is not verified, so that an expired one can be read. Nothing is sent after the
     handshake. Raises Unreachable.
     """
-    host, port, is_tls = settings.address_of(endpoint)
-    if not is_tls:
+    address = settings.address_of(endpoint)
+    if not address.is_tls:
         return None
     context = make_context(replace(settings, skip_verify=True), "http/1.1")
     try:
         with (
-            socket.create_connection((host, port), settings.dial_timeout) as plain,
-            context.wrap_socket(plain, server_hostname=host, do_handshake_on_connect=False) as tls,
+            _connect(address, settings.dial_timeout) as plain,
+            context.wrap_socket(
+                plain, server_hostname=address.host, do_handshake_on_connect=False
+            ) as tls,
         ):
             try:
                 tls.do_handshake()

@@ -22,7 +22,8 @@ _GROWTH = 8
 class Range:
     """The pairs of a range, in key order, as they were at one revision. Iterate with `async for`.
 
-    Iterating raises Compacted if the cluster compacts that revision before the last page is read.
+    Iterating raises Compacted if the cluster compacts that revision before the last page is read,
+    or is restored.
     """
 
     def __init__(self, channel: Channel, request: RangeRequest) -> None:
@@ -47,8 +48,16 @@ class Range:
     async def pages(self) -> AsyncIterator[RangeResponse]:
         """Yield the responses. The `count` of each is that of the keys not yielded before."""
         request = replace(self._request, limit=min(_FIRST_PAGE_KEYS, PAGE_KEYS))
+        history, epoch = self._channel._history, None
         while True:
-            page = await self._channel.call(rpcs.RANGE, replace(request, revision=self._revision))
+            try:
+                page = await self._channel.call(
+                    rpcs.RANGE, replace(request, revision=self._revision)
+                )
+            finally:
+                # After a restore, the revision is in the future, or has other contents.
+                epoch = history.epoch if epoch is None else epoch
+                history.check(epoch)
             self._revision = self._revision or page.revision
             yield page
             if not page.more:

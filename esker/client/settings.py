@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import NamedTuple, TypedDict
@@ -21,6 +22,8 @@ class Address(NamedTuple):
     host: str
     port: int
     is_tls: bool
+    path: str = ""
+    """That of a Unix socket. `host` is then only the name in the server's certificate."""
 
 
 @dataclass(frozen=True)
@@ -29,7 +32,8 @@ class Settings:
 
     Attributes:
         endpoints: The members' client addresses, as a list or separated by commas. Each is
-            `host:port`, `http://host:port` or `https://host:port`. They are tried in order.
+            `host:port`, `http://host:port`, `https://host:port`, `unix://path` or, with TLS,
+            `unixs://path`. They are tried in order.
         user: The user to log in as. The client renews its token when it expires.
         password: The user's password.
         token: A JWT to send instead of logging in.
@@ -48,7 +52,8 @@ class Settings:
         on_retry: Called with the error before each new attempt. The default logs it at debug level.
         dial_timeout: How long to wait for a new connection.
         keepalive_time: After this much silence, a connection with open calls is pinged. It is
-            raised to 6, because etcd disconnects clients that ping more often.
+            raised to 6, because etcd disconnects clients that ping more often, and doubles each
+            time that a server does so anyway.
         keepalive_timeout: How long to wait for the response to a ping.
         max_request_bytes: The largest request to send. 0 means no limit.
         max_recv_bytes: The largest response to accept. 0 means no limit.
@@ -86,9 +91,10 @@ class Settings:
 
     def address_of(self, endpoint: str) -> Address:
         """Raises InvalidSettings if `endpoint` is malformed."""
-        scheme, host, port = _parse(endpoint)
-        is_tls = scheme == "https" if scheme else self.tls or self.has_tls_files
-        return Address(host, port, is_tls)
+        address = _parse(endpoint)
+        if "://" not in endpoint:
+            return address._replace(is_tls=self.tls or self.has_tls_files)
+        return address
 
 
 class Options(TypedDict, total=False):
@@ -113,13 +119,21 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
     return found
 
 
-def _parse(endpoint: str) -> tuple[str, str, int]:
+def _parse(endpoint: str) -> Address:
+    scheme, _, path = endpoint.partition("://")
+    if scheme in ("unix", "unixs") and path:
+        # As in etcd, a socket with a name such as `n1:2379` stands for that host.
+        named = re.fullmatch(r"(?:.*/)?([^/:]+):([0-9]+)", path)
+        host, number = named.groups() if named else ("localhost", "2379")
+        return Address(host, int(number), scheme == "unixs", path)
     problem = f"{endpoint!r} is not an endpoint such as 127.0.0.1:2379 or [::1]:2379"
+    url = endpoint if "://" in endpoint else f"//{endpoint}"
     try:
-        parts = urlsplit(endpoint if "://" in endpoint else f"//{endpoint}")
+        # Some Helm charts bracket every address, and members accept that.
+        parts = urlsplit(re.sub(r"//\[([0-9.]+)\]", r"//\1", url))
         port = parts.port
     except ValueError as error:
         raise InvalidSettings(problem) from error
     if not parts.netloc or parts.scheme not in ("", "http", "https") or port == 0:
         raise InvalidSettings(problem)
-    return parts.scheme, parts.hostname or "127.0.0.1", port or 2379
+    return Address(parts.hostname or "127.0.0.1", port or 2379, parts.scheme == "https")

@@ -14,7 +14,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from esker.client.channel import Call, Channel
+from esker.client.channel import Call, Channel, starting_watches
 from esker.client.errors import Error, Unreachable
 from esker.mvcc.kv import Event
 from esker.node.api import rpcs
@@ -29,9 +29,11 @@ _STABLE_SECONDS = 1.0
 class Watch:
     """The changes to some keys, in revision order. Iterate with `async for`.
 
-    The watch starts when the iteration does, or on entering an `async with` block, which also ends
-    it. It outlasts any outage. Iterating raises Compacted if the history that the watch needs is
-    gone; read the keys again then, and watch from there.
+    The watch starts when it is created: later writes on its event loop wait until a member has
+    confirmed it. So does entering an `async with` block, which also ends the watch.
+
+    It outlasts any outage. Iterating raises Compacted if the history that the watch needs is gone,
+    and its subclass Restored if that was replaced; read the keys again then, and watch from there.
 
     A read that is canceled, as by `asyncio.timeout`, loses no event. Only one task may read.
     """
@@ -45,6 +47,13 @@ class Watch:
         self._endpoint, self._opened_at = "", 0.0
         self._events: deque[Event] = deque()
         self._wants_progress = self._is_closed = False
+        self._history = channel._history
+        self._epoch = self._history.epoch_of(request.start_revision - 1)
+        self._starting: asyncio.Task[Error | None] | None = None
+        if not self._next_revision:
+            self._starting = asyncio.get_running_loop().create_task(self._start())
+            starting_watches[self._starting] = frozenset(channel.endpoints)
+            self._starting.add_done_callback(starting_watches.pop)
 
     def __del__(self) -> None:
         """End the stream of a watch that was dropped, as by a `break`."""
@@ -53,8 +62,13 @@ class Watch:
                 self._loop.call_soon_threadsafe(self._call.close)
 
     async def __aenter__(self) -> Self:
-        if self._call is None:
-            await self._receive()  # The first response confirms the watch.
+        try:
+            await self._until_started()
+            if self._call is None:
+                await self._next_response()  # The first response confirms the watch.
+        except BaseException:
+            await self.aclose()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -86,7 +100,25 @@ class Watch:
     async def aclose(self) -> None:
         """End the watch, and with it the iteration."""
         self._is_closed = True
+        if self._starting is not None:
+            self._starting.cancel()
         self._close_call()
+
+    async def _start(self) -> Error | None:
+        """The error is returned, because the watch may never be read."""
+        try:
+            await self._next_response()
+        except Error as error:
+            return error
+        return None
+
+    async def _until_started(self) -> None:
+        if (starting := self._starting) is not None:
+            if not starting.done():
+                await asyncio.wait([starting])  # Canceling a read must not cancel the start.
+            self._starting = None
+            if not starting.cancelled() and (error := starting.result()):
+                raise error
 
     async def _buffer_events(self) -> bool:
         """Wait until `_events` has one. Return False if the watch is closed first."""
@@ -98,12 +130,18 @@ class Watch:
         return True
 
     async def _receive(self) -> WatchResponse | None:
+        await self._until_started()
+        return await self._next_response()
+
+    async def _next_response(self) -> WatchResponse | None:
         """Return the next response, from a new stream if need be, or None once closed."""
         while not self._is_closed:
             try:
                 call = self._call or await self._open()
                 response = None if self._is_closed else await call.receive()
                 if response is not None:
+                    self._history.note(response)
+                    self._check_history()
                     self._advance(response)
                     return response
                 if not self._is_closed:
@@ -112,6 +150,7 @@ class Watch:
                 if self._call and time.monotonic() - self._opened_at > _STABLE_SECONDS:
                     self._retries = self._channel._retries(is_write=False)
                 self._close_call()
+                self._check_history()  # After a revision bump, the member only says "compacted".
                 await self._retries.after(self._endpoint, error)
         self._close_call()
         return None
@@ -122,10 +161,17 @@ class Watch:
         self._loop = asyncio.get_running_loop()
         self._endpoint = self._channel._pool.choose(self._channel.endpoints)
         self._call = await self._channel._open(self._endpoint, rpcs.WATCH, WatchRequest(create))
+        self._call._stream.is_resumable = True
+        self._history.note_readable(create.key)
         self._opened_at = time.monotonic()
         if self._wants_progress:
             self.request_progress()
         return self._call
+
+    def _check_history(self) -> None:
+        if not self._next_revision:  # It has no position in the old history.
+            self._epoch = self._history.epoch
+        self._history.check(self._epoch)
 
     def _close_call(self) -> None:
         if self._call is not None:

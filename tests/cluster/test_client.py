@@ -264,6 +264,87 @@ async def test_a_lease_that_ends_before_its_key_is_queued_is_a_lost_lock(
             pytest.fail("a lock without a lease")
 
 
+@pytest.mark.gate
+async def test_no_write_of_a_block_is_applied_after_its_lock_was_lost(
+    kv: Client, member: Member
+) -> None:
+    many = [op.put(f"k/{number}", "") for number in range(128)]
+    with esker.connect_blocking(member.endpoint, **PATIENCE) as twin:
+        for write in (
+            lambda kv: kv.put("k/0", "late"),
+            lambda kv: kv.with_options(timeout=9).delete("k/0"),
+            lambda kv: kv.txn(then=[op.delete("k/0")]),
+            lambda kv: kv.txn(when=[op.missing("k/0")], otherwise=[op.delete("k/0")]),
+        ):
+            with pytest.raises(client.LockLost):
+                async with kv.lock("outer", ttl=600) as lock, kv.campaign("inner", "", ttl=600):
+                    revision = (await kv.txn(then=many)).revision
+                    member.client.delete(lock.key)  # The loop is blocked, and cannot notice.
+                    await write(kv)
+            with pytest.raises(client.LockLost), twin.lock("outer", ttl=600) as lock:
+                member.client.delete(lock.key)
+                write(twin)
+            assert twin.get("k/0").mod_revision == revision
+
+
+async def test_a_fence_does_not_change_the_responses(kv: Client) -> None:
+    async with kv.lock("m", ttl=60):
+        first, second = await kv.put("a", "1"), await kv.put("a", "2", prev_kv=True)
+        assert second.header.cluster_id and second.revision == first.revision + 1
+        assert second.prev_kv.value == b"1"
+        failed = await kv.txn(when=[op.missing("a")], then=[op.put("a", "3")])
+        assert (failed.succeeded, failed.responses) == (False, [])
+        other = await kv.txn(when=[op.missing("a")], otherwise=[op.get("a"), op.put("b", "")])
+        assert (other.succeeded, other.revision) == (False, second.revision + 1)
+        assert other.found(0)[0].value == b"2"
+        assert (await kv.delete("a")).deleted == 1
+
+
+async def test_a_task_stays_fenced_unless_its_block_ends_normally(kv: Client) -> None:
+    async def write_later(ended: asyncio.Event) -> None:
+        await ended.wait()
+        await kv.put("a", "")
+
+    ended = asyncio.Event()
+    async with kv.lock("m", ttl=60):
+        free = asyncio.create_task(write_later(ended))
+    with pytest.raises(ZeroDivisionError):
+        async with kv.lock("m", ttl=60):
+            stray = asyncio.create_task(write_later(ended))
+            raise ZeroDivisionError
+    ended.set()
+    await free
+    with pytest.raises(client.LockLost):
+        await stray
+
+
+async def test_only_claims_are_contenders(kv: Client) -> None:
+    async with kv.lease(60) as lease, kv.campaign("jobs/nested", "other", ttl=60):
+        await kv.txn(then=[op.put(f"jobs/{number}", "data") for number in range(100)])
+        await kv.put("jobs/a0", "data", lease=lease)
+        assert await kv.leader("jobs") is None
+        leaders = asyncio.ensure_future(anext(kv.observe("jobs")))
+        async with kv.campaign("jobs", "first", ttl=60, wait=0) as first:
+            assert (await leaders).kv == await kv.leader("jobs") == await kv.get(first.key)
+            await kv.put("jobs/newer", "data")
+            with pytest.raises(client.LockBusy, match=first.key.decode()):
+                async with kv.lock("jobs", wait=0):
+                    pytest.fail("two holders")
+
+
+async def test_a_watch_starts_when_it_is_created(kv: Client, member: Member) -> None:
+    async with esker.connect(member.endpoint, **PATIENCE) as fresh:
+        await kv.put("a", "before")
+        watches = kv.watch("a"), fresh.watch("a")
+        await kv.put("a", "after")
+        with esker.connect_blocking(member.endpoint, **PATIENCE) as twin:
+            blocking = twin.watch("a")
+            member.client.put(b"a", b"last")
+            member.client.put(b"a", b"too late")
+            assert next(blocking).kv.value == b"last"
+        assert [(await anext(each)).kv.value for each in watches] == [b"after"] * 2
+
+
 async def test_an_election(kv: Client) -> None:
     async def stand_by() -> None:
         async with kv.campaign("e", "second", ttl=60):
@@ -334,6 +415,31 @@ async def test_a_watch_and_a_lock_survive_their_member(three: Cluster, fault: st
         assert [event.kv.key for event in events] == [b"k/%d" % n for n in (0, 1, 2, 3, 4, 0)]
         assert events[-1].type is EventType.DELETE
         assert (await kv.txn(when=[lock.held])).succeeded
+
+
+async def test_watches_and_waiters_leave_a_frozen_member_with_the_calls(three: Cluster) -> None:
+    leader, frozen = three.wait_leader(), three.followers()[0]
+    endpoints, no_pings = [frozen.endpoint, leader.endpoint], {"keepalive_time": 600}
+
+    async def wait(waiter: Client) -> None:
+        async with waiter.lock("m", ttl=600):
+            pass
+
+    async with (
+        esker.connect(leader.endpoint, **PATIENCE) as kv,
+        esker.connect(endpoints, **no_pings, **PATIENCE) as waiter,
+        esker.connect(endpoints, **no_pings, **PATIENCE) as watcher,
+        watcher.watch("k") as watch,
+    ):
+        async with kv.lock("m", ttl=600):
+            waiting = asyncio.create_task(wait(waiter))
+            await until_queued(kv, "m", 2)
+            await waiter.get("k")
+            frozen.pause()
+        await kv.put("k", "v")
+        await watcher.with_options(timeout=1).get("k")
+        assert (await anext(watch)).kv.value == b"v"
+        await waiting
 
 
 async def test_a_holder_that_is_cut_off_stops_before_the_next_one_starts(three: Cluster) -> None:

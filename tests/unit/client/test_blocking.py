@@ -1,4 +1,4 @@
-"""What is special about the blocking client: threads, signals and forks."""
+"""What is special about the blocking client: threads and signals."""
 
 from __future__ import annotations
 
@@ -25,19 +25,6 @@ with esker.connect_blocking(sys.argv[1], timeout=None) as kv:
     except KeyboardInterrupt:
         print("interrupted")
 """
-FORKED = """
-import os, sys, esker
-with esker.connect_blocking(sys.argv[1]) as kv:
-    kv.get("a")
-    if not os.fork():
-        try:
-            kv.get("a")
-        except esker.client.Error as error:
-            print(error)
-        print(esker.connect_blocking(sys.argv[1]).get("a"), flush=True)
-        os._exit(0)
-    os.wait()
-"""
 
 
 def output_of(script: str, server: StubServer) -> str:
@@ -48,10 +35,6 @@ def output_of(script: str, server: StubServer) -> str:
 def test_a_signal_that_wakes_nobody_ends_an_endless_wait(server: StubServer) -> None:
     server.scripts = [[HANG]]
     assert output_of(INTERRUPTED, server) == "interrupted\n"
-
-
-def test_a_child_process_needs_its_own_client(server: StubServer) -> None:
-    assert output_of(FORKED, server).endswith("connect again in the child process\nNone\n")
 
 
 def test_another_thread_closes_a_stream(server: StubServer) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from esker.client import Client, Unavailable, connect, leases
 from esker.client import messages as m
-from tests.unit.client.stub_server import Abort, StubServer
+from tests.unit.client.stub_server import HANG, Abort, StubServer
 from tests.unit.client.test_retry import until
 
 
@@ -54,3 +54,14 @@ async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
             async with kv.lock("m"):
                 pytest.fail("the lock was never acquired")
     assert m.LeaseRevokeRequest(7) in server.requests
+
+
+@pytest.mark.parametrize("answered", [0, 1])
+async def test_wait_bounds_an_entry_that_gets_no_response(
+    server: StubServer, answered: int
+) -> None:
+    server.scripts = [[m.LeaseGrantResponse(1, 7, 6000)]][:answered] + [[HANG]] * 9
+    async with connect(server.endpoint, timeout=None, retry_timeout=None) as kv:
+        with pytest.raises(Unavailable, match="in time"):
+            async with asyncio.timeout(50), kv.lock("m", wait=0.1):
+                pytest.fail("the lock was never acquired")

@@ -200,7 +200,7 @@ async def test_a_write_in_progress_survives_a_graceful_shutdown(
     first = asyncio.create_task(kv.put("a", "b"))
     await until(lambda: server.requests)
     server.server.stop(grace=60)
-    await until(lambda: not kv._pool._members[server.endpoint].connection.is_usable)
+    await until(lambda: not kv._pool._links.current[server.endpoint].connection.is_usable)
     await kv.put("c", "d")
     proceed.set()
     assert (await first).revision == 7

@@ -1,0 +1,96 @@
+"""The queue of a lock or an election: leased keys under its name, oldest first.
+
+    migrate/1f42   created at revision 7    holds the lock, because it is the oldest
+    migrate/1f43   created at revision 9    watches the key before it
+    migrate/plan   somebody's data          is not a claim, because it is not named after its lease
+
+The keys are those of etcd's Go client and of the Lock and Election services, so all of them exclude
+each other. The queue is kept here rather than by those services, because a member withdraws the key
+of a client that it loses, and a failover would cost the client its place.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from operator import attrgetter
+
+from msgspec.structs import replace
+
+from esker.client import op
+from esker.client.channel import Channel
+from esker.client.errors import Compacted
+from esker.client.ranges import Range
+from esker.client.watch import Watch
+from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
+from esker.node.api import rpcs
+from esker.node.api.messages import LeaderResponse, RangeResponse, WatchCreateRequest
+
+_GRANTED_ID = re.compile(rb"[0-9a-f]{12,16}")
+
+
+def key_of(name: bytes, lease: int) -> bytes:
+    return b"%b/%x" % (name, lease)
+
+
+def is_claim(name: bytes, pair: KeyValue) -> bool:
+    """A Go client that resumes an election may have moved its claim to another lease."""
+    has_moved = pair.version > 1 and _GRANTED_ID.fullmatch(pair.key, len(name) + 1)
+    return bool(pair.lease and (pair.key == key_of(name, pair.lease) or has_moved))
+
+
+async def find_claim(channel: Channel, name: bytes, *, before: int = 0) -> RangeResponse:
+    """Return a response with the oldest claim, or the newest one from `before` a revision.
+
+    It has no pair if there is none.
+    """
+    everything = op.get(name + b"/", prefix=True)
+    nearest = replace(
+        everything,
+        limit=1,
+        sort_target=SortTarget.CREATE,
+        sort_order=SortOrder.DESCEND if before else SortOrder.ASCEND,
+        max_create_revision=max(0, before - 1),
+    )
+    while True:
+        found = await channel.call(rpcs.RANGE, nearest)
+        if not found.kvs or is_claim(name, found.kvs[0]):
+            return found
+        # The values are read too, because etcd 3.7 omits the lease without them.
+        pairs = Range(channel, replace(everything, revision=found.revision))
+        with suppress(Compacted):
+            claims = [
+                pair
+                async for pair in pairs
+                if is_claim(name, pair) and not 0 < before <= pair.create_revision
+            ]
+            claims.sort(key=attrgetter("create_revision"), reverse=bool(before))
+            return replace(found, kvs=claims[:1])
+
+
+async def follow_leaders(channel: Channel, name: bytes) -> AsyncIterator[LeaderResponse]:
+    """Yield an election's leader, and then each new value and each new leader.
+
+    etcd's Observe RPC would do the same, but it stays silent about an expired token.
+    """
+    channel, last = channel.with_options(retry_timeout=None), None
+    while True:
+        found = await find_claim(channel, name)
+        leader = found.kvs[0] if found.kvs else None
+        keys = op.key_range(leader.key) if leader else op.key_range(name + b"/", prefix=True)
+        # Create it before the caller gets control, so that it belongs to the history that was read.
+        watch = Watch(channel, WatchCreateRequest(*keys, found.revision + 1))
+        if leader is not None and leader != last:
+            last = leader
+            yield LeaderResponse(found.revision, leader, header=found.header)
+        with suppress(Compacted):
+            async with watch:
+                async for event in watch:
+                    if leader is None and not is_claim(name, event.kv):
+                        continue
+                    if leader is None or event.type is EventType.DELETE:
+                        break
+                    last = event.kv
+                    header = replace(found.header, revision=last.mod_revision)
+                    yield LeaderResponse(last.mod_revision, last, header=header)

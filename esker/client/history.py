@@ -1,0 +1,108 @@
+"""Notices that a cluster's history was replaced, as by a restore.
+
+esker gets a new cluster ID then, but etcd usually keeps its own, and may have passed the old
+revision by the time that a client is back. So the client also remembers the newest pair that it has
+seen, and reads that revision of it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from operator import attrgetter
+
+from esker.client.errors import Rejected, Restored
+from esker.mvcc.kv import Event, EventType
+from esker.node.api.messages import RangeRequest, RangeResponse, Response, WatchResponse
+
+_mod_revision = attrgetter("mod_revision")
+
+
+class History:
+    """What one client has seen of its cluster, in linearizable responses.
+
+    - `epoch`: how often the history was found to be replaced. `observers` are called each time.
+    - `_revision`, `_abandoned`: the highest revision of this epoch, and of the one before.
+    - `_newest`: the change with the highest revision. A pair that was read counts as a put.
+    - `_key`: a key that the user may read.
+    """
+
+    def __init__(self) -> None:
+        self.epoch = 0
+        self.observers: set[Callable[[], object]] = set()
+        self._cluster_id = self._revision = self._abandoned = 0
+        self._newest: Event | None = None
+        self._key = b"\0"
+        self._reason = ""
+
+    def check(self, epoch: int) -> None:
+        """Raise Restored unless `epoch` is the current one."""
+        if epoch != self.epoch:
+            raise Restored(self.problem)
+
+    def epoch_of(self, revision: int) -> int:
+        """Return the epoch in which the caller has probably learned of `revision`."""
+        return self.epoch - 1 if self._revision < revision <= self._abandoned else self.epoch
+
+    @property
+    def problem(self) -> str:
+        return f"the cluster was restored or replaced: {self._reason}"
+
+    def note_readable(self, key: bytes) -> None:
+        self._key = key or b"\0"
+
+    def note(self, response: object) -> None:
+        if not isinstance(response, Response) or not response.header.cluster_id:
+            return
+        header = response.header
+        if self._cluster_id not in (0, header.cluster_id):
+            self._replace(f"its ID was {self._cluster_id:x}, and is {header.cluster_id:x}")
+        self._cluster_id = header.cluster_id
+        self._revision = max(self._revision, header.revision)
+        if isinstance(response, RangeResponse) and response.kvs:
+            self._note_change(Event(EventType.PUT, max(response.kvs, key=_mod_revision)))
+        elif isinstance(response, WatchResponse) and response.events:
+            self._note_change(response.events[-1])
+
+    async def verify(self, read: Callable[[RangeRequest], Awaitable[RangeResponse]]) -> None:
+        """Find out whether the cluster still has what was seen. Raises what `read` does, except for
+        a rejection, which proves nothing: the revision may be compacted, or the key forbidden.
+        """
+        epoch, cluster_id, seen, newest = self.epoch, self._cluster_id, self._revision, self._newest
+        if not seen:
+            return
+        reason = ""
+        with suppress(Rejected):
+            now = (await read(RangeRequest(self._key, count_only=True))).header
+            if now.cluster_id != cluster_id:
+                reason = f"its ID was {cluster_id:x}, and is {now.cluster_id:x}"
+            elif now.revision < seen:
+                reason = f"its revision fell from {seen} to {now.revision}"
+            elif newest is not None:
+                revision = newest.kv.mod_revision
+                then = await read(RangeRequest(newest.kv.key, revision=revision))
+                if not _is_result_of(newest, then):
+                    reason = f"its revision {revision} is not the one that this client has seen"
+        if reason and epoch == self.epoch:  # Otherwise a concurrent call has noticed first.
+            self._replace(reason)
+
+    def _note_change(self, change: Event) -> None:
+        if self._newest is None or change.kv.mod_revision >= self._newest.kv.mod_revision:
+            self._newest, self._key = change, change.kv.key
+
+    def _replace(self, reason: str) -> None:
+        self.epoch += 1
+        self._abandoned = self._revision
+        self._cluster_id = self._revision = 0
+        self._newest, self._reason = None, reason
+        for observer in list(self.observers):
+            observer()
+
+
+def _is_result_of(change: Event, found: RangeResponse) -> bool:
+    if not found.kvs or change.type is EventType.DELETE:
+        return not found.kvs and change.type is EventType.DELETE
+    seen, pair = change.kv, found.kvs[0]
+    # A pair may have been read without its value.
+    is_same_value = seen.value in (b"", pair.value)
+    return is_same_value and (seen.mod_revision, seen.version) == (pair.mod_revision, pair.version)

@@ -1,0 +1,111 @@
+"""A client in the life of a real program: imports, forks, event loops and garbage collection."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from textwrap import dedent
+
+import pytest
+
+import esker
+from esker.client.probes import read_page
+from esker.testing import Cluster, Member
+from tests.cluster.conftest import NewCluster
+
+pytestmark = pytest.mark.xdist_group("lifetime")
+
+
+@pytest.fixture(scope="module")
+def member() -> Iterator[Member]:
+    with Cluster() as cluster:
+        yield cluster[0]
+
+
+def run(script: str, member: Member) -> list[str]:
+    """Return the lines that a program prints. It must print nothing to stderr."""
+    header = f"import asyncio, os, sys, threading, time, esker\nAT = {member.endpoint!r}\n"
+    command = [sys.executable, "-W", "error::ResourceWarning", "-W", "ignore:This process", "-u"]
+    done = subprocess.run(
+        [*command, "-c", header + dedent(script)], capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.splitlines()
+
+
+@pytest.mark.gate
+def test_a_child_reconnects_and_leaves_its_parents_lock_alone(member: Member) -> None:
+    script = """
+    with esker.connect_blocking(AT) as kv, kv.lock("forked", ttl=60) as lock:
+        events = kv.watch("child")
+        if not os.fork():
+            kv.put("child", "wrote")
+            print(next(events).kv.value)
+            try:
+                lock.wait()
+            except esker.client.LockLost as error:
+                print("parent process" in str(error))
+            sys.exit()  # This leaves both blocks.
+        os.wait()
+        print(next(events).kv.value, kv.get(lock.key) is not None)
+    """
+    assert run(script, member) == ["b'wrote'", "True", "b'wrote' True"]
+
+
+def test_a_child_does_not_keep_the_lease_of_a_dead_parent_alive(member: Member) -> None:
+    script = """
+    kv = esker.connect_blocking(AT)
+    with kv.lease(2) as lease:
+        kv.put("parent", "", lease=lease)
+        events = kv.watch("parent")
+        if os.fork():
+            os._exit(0)
+        print(next(events).type.name)
+    """
+    assert run(script, member) == ["DELETE"]
+
+
+def test_an_asyncio_client_moves_between_loops_and_processes(member: Member) -> None:
+    script = """
+    kv = esker.connect(AT)
+    asyncio.run(kv.put("loop", "first"))
+    async def main():
+        async with kv.lease(60) as lease:
+            await kv.put("leased", "", lease=lease)
+            if not os.fork():
+                print(asyncio.run(kv.get("loop")).value)
+                os._exit(0)
+            os.wait()
+            print(await kv.get("leased") is not None)
+    asyncio.run(main())
+    """
+    assert run(script, member) == ["b'first'", "True"]
+
+
+def test_a_dropped_client_leaves_no_socket_or_thread(member: Member) -> None:
+    script = """
+    def used():
+        return len(os.listdir("/proc/self/fd")), threading.active_count()
+    async def main():
+        before = used()
+        for _ in range(20):
+            await esker.connect(AT).get("a")
+            esker.connect_blocking(AT).watch("a")
+        while used() != before:
+            await asyncio.sleep(0.01)
+        print("gone")
+    asyncio.run(main())
+    """
+    assert run(script, member) == ["gone"]
+
+
+def test_a_unix_socket(new_cluster: NewCluster) -> None:
+    with tempfile.TemporaryDirectory() as short:
+        cluster, url = new_cluster(1), f"unix://{short}/esker.sock"
+        cluster[0].flags["listen-client-urls"] = f"{cluster[0].client_url},{url}"
+        cluster.start()
+        with esker.connect_blocking(url) as kv:
+            assert kv.put("a", "b").revision == 2
+            assert b"etcd_server_has_leader 1" in read_page(kv.settings, url, "/metrics")

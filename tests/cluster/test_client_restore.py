@@ -1,0 +1,107 @@
+"""Clients that keep running while their cluster is restored."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import esker
+from esker import client
+from esker.client import op
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import ok
+from tests.cluster.etcd_programs import Programs, on_each_server, started
+from tests.cluster.harness import Member
+
+PATIENCE = {"timeout": 30, "retry_timeout": 60}
+Restore = Callable[[], None]
+
+
+def saved(member: Member, server: Programs, directory: Path, *flags: str) -> Restore:
+    """Take a snapshot, and return what restores it. etcd comes back with its old cluster ID."""
+    path = str(directory / "snapshot.db")
+    ok("snapshot", "save", path, at=member.endpoint)
+    arguments = (
+        *("snapshot", "restore", path, f"--name={member.name}", f"--data-dir={member.data_dir}"),
+        *(f"--initial-cluster={member.name}={member.peer_url}", "--initial-cluster-token=test"),
+        f"--initial-advertise-peer-urls={member.peer_url}",
+    )
+
+    def restore() -> None:
+        member.kill()
+        member.wipe()
+        if server.etcd:
+            subprocess.run([server.etcdutl, *arguments], check=True, capture_output=True)
+        else:
+            ok(*arguments, *flags, at="")
+        member.start()
+        member.wait_healthy()
+
+    return restore
+
+
+@pytest.mark.gate
+def test_every_restore_raises_the_revision(new_cluster: NewCluster, tmp_path: Path) -> None:
+    member = new_cluster(1).start()[0]
+    restore = saved(member, Programs(), tmp_path)
+    for _ in range(2):
+        seen = member.client.put(b"a", b"lost")
+        restore()
+        with esker.connect_blocking(member.endpoint, **PATIENCE) as stranger:
+            with pytest.raises(client.Compacted):
+                next(stranger.watch("a", start_revision=seen + 1))
+            with stranger.lock("m", ttl=60) as lock:
+                assert lock.revision > seen
+
+
+@on_each_server
+@pytest.mark.parametrize("new_writes", [0, 3])
+def test_a_watch_notices_a_restore_without_a_bump(
+    server: Programs, new_cluster: NewCluster, tmp_path: Path, new_writes: int
+) -> None:
+    member = started(new_cluster(1), server)[0]
+    member.client.put(b"flag", b"old")
+    restore = saved(member, server, tmp_path, "--bump-revision=0")
+    member.client.put(b"flag", b"lost")
+    with esker.connect_blocking(member.endpoint, **PATIENCE) as kv:
+        pairs = kv.range("flag", prefix=True)
+        assert [pair.value for pair in pairs] == [b"lost"]
+        with kv.watch("flag", prefix=True, start_revision=pairs.revision + 1) as events:
+            restore()
+            for _ in range(new_writes):
+                member.client.put(b"flag", b"new")
+            with pytest.raises(client.Restored):
+                next(events)
+        events = kv.watch("flag")
+        member.kill()  # A restart is no restore.
+        member.start()
+        member.wait_healthy()
+        kv.put("flag", "later")
+        assert next(events).kv.value == b"later"
+
+
+@on_each_server
+async def test_holders_and_waiters_notice_a_restore_that_has_their_claims(
+    server: Programs, new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    member = started(new_cluster(1), server)[0]
+
+    async def hold(block: object) -> None:
+        async with block as held:
+            await held.wait()
+
+    async with esker.connect(member.endpoint, **PATIENCE) as kv:
+        blocks = kv.lock("m", ttl=600), kv.lock("m", ttl=600), kv.lease(600)
+        tasks = [asyncio.create_task(hold(block)) for block in blocks]
+        while await kv.count("m/", prefix=True) < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        restore = await asyncio.to_thread(saved, member, server, tmp_path)
+        await kv.txn(then=[op.put("lost", "")])
+        await asyncio.to_thread(restore)
+        errors = await asyncio.gather(*tasks, return_exceptions=True)
+        assert list(map(type, errors)) == [client.LockLost, client.LockLost, client.LeaseLost]
+        assert all("restored" in str(error) for error in errors)

@@ -1,0 +1,97 @@
+"""What proxies and servers say in HTTP/2 rather than in gRPC, and the forms of an endpoint."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.events import PingReceived, StreamEnded
+
+from esker import client
+from esker.client import Settings, connect
+
+
+@asynccontextmanager
+async def serving(react: Callable[[H2Connection, object], None]) -> AsyncIterator[str]:
+    """Serve HTTP/2, and call `react` with each event. Close a connection after its GOAWAY."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = H2Connection(H2Configuration(client_side=False))
+        connection.initiate_connection()
+        try:
+            while connection.state_machine.state.name != "CLOSED":
+                if not (data := await reader.read(65536)):
+                    break
+                for event in connection.receive_data(data):
+                    react(connection, event)
+                writer.write(connection.data_to_send())
+        except ConnectionError:
+            pass
+        finally:
+            writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+GRPC_7 = [("content-type", "application/grpc"), ("grpc-status", "7"), ("grpc-message", "policy")]
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "code", "read", "write"),
+    [
+        (400, [], 13, client.Rejected, client.Rejected),
+        (401, [], 16, client.Rejected, client.Rejected),
+        (403, [], 7, client.PermissionDenied, client.PermissionDenied),
+        (503, GRPC_7, 7, client.PermissionDenied, client.PermissionDenied),
+        (404, [], 12, client.Unimplemented, client.Unimplemented),
+        (429, [], 14, client.TooManyRequests, client.TooManyRequests),
+        (502, [], 14, client.Unavailable, client.OutcomeUnknown),
+        (500, [], 2, client.Error, client.OutcomeUnknown),
+        (200, [("content-type", "text/html")], 2, client.Error, client.OutcomeUnknown),
+    ],
+)
+async def test_an_http_status_follows_grpcs_mapping(status, headers, code, read, write) -> None:
+    def react(connection: H2Connection, event: object) -> None:
+        if isinstance(event, StreamEnded):
+            connection.send_headers(event.stream_id, [(":status", str(status)), *headers], True)
+
+    async with serving(react) as endpoint, connect(endpoint, retry_timeout=0) as kv:
+        for request, expected in ((kv.get("a"), read), (kv.put("a", "b"), write)):
+            with pytest.raises(client.Error) as raised:
+                await request
+            assert (type(raised.value), raised.value.code) == (expected, code)
+            assert ("policy" if headers is GRPC_7 else f"HTTP status {status}") in str(raised.value)
+
+
+async def test_too_many_pings_is_named_and_doubles_the_interval(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def react(connection: H2Connection, event: object) -> None:
+        if isinstance(event, PingReceived):
+            connection.close_connection(ErrorCodes.ENHANCE_YOUR_CALM, b"too_many_pings")
+
+    monkeypatch.setattr("esker.client.connection.PING_SECONDS_MIN", 0)
+    options = {"keepalive_time": 0.01, "timeout": None, "retry_timeout": 0}
+    async with serving(react) as endpoint, connect(endpoint, **options) as kv:
+        for seconds in ("0.02", "0.04", "0.08"):
+            with pytest.raises(client.Unreachable, match=f"too_many_pings.* every {seconds} s"):
+                await kv.get("a")
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "address"),
+    [
+        ("unix:///run/esker.sock", ("localhost", 2379, False, "/run/esker.sock")),
+        ("unixs://n1:7", ("n1", 7, True, "n1:7")),
+        ("http://[10.0.0.1]:7", ("10.0.0.1", 7, False, "")),
+        ("HTTPS://[::]:7", ("::", 7, True, "")),
+    ],
+)
+def test_every_url_that_a_member_listens_on_is_an_endpoint(endpoint: str, address: tuple) -> None:
+    assert Settings().address_of(endpoint) == address
