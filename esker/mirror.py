@@ -3,30 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import groupby
 
 from esker.client import (
     BlockingClient,
-    Error,
     Event,
     EventType,
+    LeaseNotFound,
+    OutcomeUnknown,
     PermissionDenied,
     RequestTooLarge,
     op,
+    rpcs,
 )
-from esker.node.api.messages import DeleteRangeRequest, PutRequest
-from esker.objects.quoting import quoted
+from esker.node.api.messages import (
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+    PutRequest,
+    RangeRequest,
+)
 from esker.reporter import SILENT, Reporter
 
 Write = PutRequest | DeleteRangeRequest
 
+WITNESSES_MAX = 1000
+_SEED_SECONDS = 60
 _UNGUARDED = (
     "warning: the destination has denied a guarded write, so the mirror tries without guards. It"
     " then stops if a write gets no response; to prevent that, give the user `readwrite`."
-)
-_MAY_RETURN = (
-    "warning: {key} was deleted after a write of it got no response. If a member of the destination"
-    " is frozen, it may bring the key back. Compare the clusters once all members respond."
 )
 
 
@@ -36,10 +42,14 @@ class Mirror:
     Each change is retried until the target acknowledges it, for as long as its client allows, and
     only then is the next one sent. `copied` counts the keys and changes.
 
-    A frozen member may still apply an attempt long after its retry. Each write therefore requires
-    that its keys have not been written since. A deleted key leaves nothing to compare with, so the
-    reporter is told when one of the `_abandoned` keys, those of such attempts, is deleted. A
-    write that cannot be guarded is not repeated: it raises OutcomeUnknown.
+    A frozen member may still apply an attempt long after its retry, and so bring back an old value
+    or a deleted key. Each write therefore requires that a *witness*, some key that the mirror has
+    written, still has its mod revision. After an attempt without a response, the mirror rewrites
+    the witness, and that attempt can no longer succeed. A write that cannot be guarded is not
+    repeated: it raises OutcomeUnknown.
+
+    - `_witnesses`: the mod revisions of some of the target's keys.
+    - `_seeds`: the leases that `_find_witness` has granted.
     """
 
     def __init__(
@@ -56,9 +66,10 @@ class Mirror:
         self._source, self._target = source, target
         self._prefix, self._replacement = prefix, replacement
         self._txn_ops_max = txn_ops_max
-        self._target_revision, self._may_read = 0, True
+        self._may_read = True
         self._reporter = reporter
-        self._abandoned: set[bytes] = set()
+        self._witnesses: dict[bytes, int] = {}
+        self._seeds: list[int] = []
 
     def copy(self) -> int:
         """Copy all keys at one revision and return that revision."""
@@ -86,45 +97,69 @@ class Mirror:
             self._write_part(operations[start : start + self._txn_ops_max])
 
     def _write_part(self, part: Sequence[Write]) -> None:
-        """Write one transaction, or smaller ones if it exceeds the target's limits. The guards
-        repeat each key, so that can happen even if the limits are those of the source.
+        """Write one transaction, or smaller ones if it exceeds the target's limits. Because of the
+        guard, that can happen even if the limits are those of the source.
         """
         try:
-            while not self._try_to_write(part, guarded=self._may_read):
-                pass
+            if not (self._may_read and self._write_guarded(part)):
+                self._target.txn(then=part)
         except RequestTooLarge:
             if len(part) > 1:
                 self._write_part(part[: len(part) // 2])
                 self._write_part(part[len(part) // 2 :])
                 return
-            self._try_to_write(part, guarded=False)
+            self._target.txn(then=part)
+        while self._seeds:
+            with suppress(LeaseNotFound):
+                revoke = LeaseRevokeRequest(self._seeds.pop())
+                self._target.call(rpcs.LEASE_REVOKE, revoke, idempotent=True)
         self.copied += len(part)
-        for each in part:
-            self._report_if_unguarded(each)
 
-    def _try_to_write(self, part: Sequence[Write], *, guarded: bool) -> bool:
-        """If `guarded`, write unless one of the keys is newer than the target's last response."""
-
-        def on_retry(error: Error) -> None:
-            if error.maybe_applied:
-                self._abandoned.update(each.key for each in part if isinstance(each, PutRequest))
-            self._target.settings.on_retry(error)
-
-        guards = [op.mod_revision(each.key) < self._target_revision + 1 for each in part]
+    def _write_guarded(self, part: Sequence[Write]) -> bool:
+        """Return False if the user lacks a permission. A comparison needs the one to read."""
         try:
-            response = self._target.with_options(on_retry=on_retry).txn(
-                when=guards if guarded else (), then=part, idempotent=guarded
-            )
+            while self._witnesses or self._find_witness(part):
+                if self._attempt(part, *next(iter(self._witnesses.items()))):
+                    break
         except PermissionDenied:
-            if not guarded:
-                raise
-            self._may_read = False  # A comparison needs more than the permission to write.
+            self._may_read = False
             self._reporter.note(_UNGUARDED)
-            return False
-        self._target_revision = response.revision
-        return response.succeeded
+        return self._may_read
 
-    def _report_if_unguarded(self, written: Write) -> None:
-        if isinstance(written, DeleteRangeRequest) and written.key in self._abandoned:
-            self._abandoned.remove(written.key)
-            self._reporter.note(_MAY_RETURN.format(key=quoted(written.key)))
+    def _attempt(self, part: Sequence[Write], witness: bytes, revision: int) -> bool:
+        """Return whether `part` is known to be written. If not, it cannot be applied later."""
+        guard = [op.mod_revision(witness) == revision]
+        try:
+            if response := self._target.txn(when=guard, then=part):
+                for each in part:
+                    if isinstance(each, DeleteRangeRequest):
+                        self._witnesses.pop(each.key, None)
+                    elif each.key in self._witnesses or len(self._witnesses) < WITNESSES_MAX:
+                        self._witnesses[each.key] = response.revision
+                return True
+        except OutcomeUnknown as error:
+            self._target.settings.on_retry(error)
+            touch = PutRequest(witness, ignore_value=True, ignore_lease=True)
+            self._target.txn(when=guard, then=[touch], idempotent=True)
+        del self._witnesses[witness]
+        return False
+
+    def _find_witness(self, part: Sequence[Write]) -> bool:
+        """Make one of the keys of `part` a witness. Return False if it deletes only missing keys.
+
+        A key that must be created for this gets a lease, whose revocation stops a late attempt.
+        """
+        for each in part:
+            read = RangeRequest(each.key, keys_only=True)
+            while not (found := self._target.call(rpcs.RANGE, read).kvs):
+                if isinstance(each, DeleteRangeRequest):
+                    break
+                grant = LeaseGrantRequest(_SEED_SECONDS)
+                self._seeds.append(self._target.call(rpcs.LEASE_GRANT, grant, idempotent=True).ID)
+                seed = op.put(each.key, each.value, lease=self._seeds[-1])
+                with suppress(LeaseNotFound):
+                    self._target.txn(when=[op.missing(each.key)], then=[seed], idempotent=True)
+            if found:
+                self._witnesses[each.key] = found[0].mod_revision
+                return True
+        return False

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 
@@ -58,19 +60,27 @@ def test_a_mirror_copies_writes_that_only_just_fit(new_cluster: NewCluster) -> N
         assert mirror.interrupt().code == 130
 
 
-def test_a_frozen_member_cannot_bring_back_an_old_value(new_cluster: NewCluster) -> None:
+@pytest.mark.parametrize("existing", [[], [b"k"], [b"other"]])
+def test_a_frozen_member_cannot_apply_a_write_late(
+    new_cluster: NewCluster, existing: list[bytes]
+) -> None:
     source, target = new_cluster(1).start()[0], new_cluster(3).start()
     leader, frozen = target.wait_leader(), target.followers()[0]
-    source.client.put(b"k", b"0")
+    for key in (b"first", *existing):
+        source.client.put(b"a/" + key, b"0")
     command = ("make-mirror", "--command-timeout=1s", f"{frozen.endpoint},{leader.endpoint}")
     with Background(*command, at=source.endpoint):
-        wait_until("the copy", lambda: pairs(frozen, b"k") == {b"": b"0"})
+        wait_until("the copy", lambda: pairs(frozen, b"a/") == pairs(source, b"a/"))
+        source.client.delete(b"a/first")
+        wait_until("the delete", lambda: b"first" not in pairs(frozen, b"a/"))
         with frozen.paused():
-            source.client.put(b"k", b"1")
-            source.client.put(b"k", b"2")
-            wait_until("the changes", lambda: pairs(leader, b"k") == {b"": b"2"})
+            source.client.put(b"a/k", b"1")
+            source.client.delete(b"a/k")
+            source.client.put(b"a/last", b"")
+            wait_until("the changes", lambda: b"last" in pairs(leader, b"a/"))
         frozen.client.put(b"later", b"")  # By now it has read the request that was left with it.
-        assert pairs(leader, b"k") == {b"": b"2"}
+        assert pairs(leader, b"a/") == pairs(source, b"a/")
+        assert not any(row.lease for row in leader.client.prefix(b"a/").kvs)
 
 
 def test_a_mirror_needs_only_the_permission_to_write(new_cluster: NewCluster) -> None:
