@@ -110,6 +110,25 @@ def test_a_lost_lock_ends_the_process(alone: Cluster) -> None:
         assert (done.code, done.err) == (1, "Error: session expired\n")
 
 
+@pytest.mark.parametrize("script", ["sleep 600; echo late", "trap '' TERM; sleep 600; echo late"])
+def test_a_lost_lock_stops_the_command_and_its_children(alone: Cluster, script: str) -> None:
+    at = alone[0].client_url
+    with Background(
+        "lock", "L", "--", "sh", "-c", f"echo $ETCD_LOCK_KEY; {script}", at=at
+    ) as holder:
+        ok("del", holder.wait_lines(1)[0], at=at)
+        done = holder.wait()  # This waits for every process that has the pipe.
+        assert (done.code, done.err, len(holder.lines)) == (1, "Error: session expired\n", 1)
+
+
+def test_the_command_does_not_outlive_a_killed_holder(alone: Cluster) -> None:
+    command = ("sh", "-c", "echo started; sleep 600; echo late")
+    with Background("lock", "L", "--", *command, at=alone[0].client_url) as holder:
+        holder.wait_lines(1)
+        holder.kill()  # This waits for every process that has the pipe.
+        assert holder.lines == ["started"]
+
+
 def test_the_next_candidate_wins_after_the_leader_resigns(cluster: Cluster) -> None:
     at = all_of(cluster)
     with (

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from types import FrameType
@@ -20,6 +19,7 @@ from esker.client import BlockingClient, BlockingLock, LockLost, op, rpcs
 from esker.ctl.executable import user_environment
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, fail, new_client
 from esker.ctl.parsing import Command
+from esker.ctl.supervision import Supervised
 from esker.ctl.views.kv import show
 from esker.node.api.messages import RangeResponse
 
@@ -70,7 +70,8 @@ def lock(args: Sequence[str], ttl: int) -> None:
     """Hold a lock until interrupted, or while a command runs: lock <name> [command arg ...].
 
     The command receives the lock's key and revision in the environment variables ETCD_LOCK_KEY and
-    ETCD_LOCK_REV.
+    ETCD_LOCK_REV. If the lock is lost or this process is killed, the command and its descendants
+    get SIGTERM, and SIGKILL half a second later.
     """
     if not args:
         fail("lock takes a lock name argument and an optional command to execute", BAD_ARGUMENTS)
@@ -96,28 +97,16 @@ def _run(command: Sequence[str], held: BlockingLock) -> None:
         b"ETCD_LOCK_REV": b"%d" % held.acquired_revision,
     }
     inherited = {os.fsencode(name): os.fsencode(text) for name, text in user_environment().items()}
-    with subprocess.Popen(command, env={**inherited, **extra}) as process:
+    with Supervised(command, {**inherited, **extra}) as process:
         try:
-            _warn_if_lost(process, held)
-            code = process.wait()
+            code = process.wait(held.check)
         except Signaled:
             process.terminate()
-            code = process.wait()
+            code = process.wait(held.check)
     if code > 0:
         fail(f"exit status {code}", code)
     if code < 0:
         fail(f"signal: {signal.strsignal(-code)}".lower(), SIGNALED_COMMAND)
-
-
-def _warn_if_lost(process: subprocess.Popen[bytes], held: BlockingLock) -> None:
-    """Return when the command exits or the lock is lost. As in etcdctl, the command runs on."""
-    try:
-        while process.poll() is None:
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(0.2)
-            held.check()
-    except LockLost as error:
-        click.echo(f"Warning: the command no longer has the lock: {error}", err=True)
 
 
 def _show_and_wait(client: BlockingClient, held: BlockingLock) -> None:
