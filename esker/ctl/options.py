@@ -368,12 +368,12 @@ def until_interrupted(command: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-def confirm(question: str) -> None:
+def confirm(question: str, flag: str = "--yes") -> None:
     """Fail unless the user agrees."""
     try:
         click.confirm(question, abort=True, err=True)
     except click.Abort:
-        fail("nothing was changed. Enter y to confirm, or pass --yes in a script")
+        fail(f"nothing was changed. Enter y to confirm, or pass {flag} in a script")
 
 
 def endpoints(client: BlockingClient, cluster: bool) -> list[str]:

@@ -26,6 +26,7 @@ from esker.ctl.options import (
     PREFIX,
     PREV_KV,
     MomentType,
+    confirm,
     fail,
     key_range,
     new_client,
@@ -232,7 +233,9 @@ def _can_paginate(request: RangeRequest) -> bool:
 @PREFIX
 @FROM_KEY
 @PREV_KV
-@click.option("--range", "confirmed", is_flag=True, help="delete a range without a 2 s warning")
+@click.option(
+    "--range", "confirmed", is_flag=True, help="delete a range without a question or a pause"
+)
 def delete(**options: Any) -> None:
     """Delete a key or a range: del <key> [range_end]."""
     show(new_client(table=False).call(rpcs.DELETE_RANGE, delete_request(**options)))
@@ -241,16 +244,21 @@ def delete(**options: Any) -> None:
 def delete_request(
     *, args: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool, confirmed: bool
 ) -> DeleteRangeRequest:
-    """Build a delete request. Two keys may have been meant as a list, so warn and pause first."""
+    """Build a delete request. Two keys may have been meant as a list, so ask first, or in a script,
+    warn and pause as etcdctl does.
+    """
     request = DeleteRangeRequest(*_range("del", args, prefix, from_key), prev_kv)
     if len(args) > 1 and not confirmed:
-        click.echo(
-            f"Warning: Keys between {quoted(args[0])} and {quoted(args[1])} will be deleted."
-            " Please interrupt the command within next 2 seconds to cancel."
-            " You can provide `--range` flag to avoid the delay.",
-            err=True,
-        )
-        time.sleep(2)
+        effect = f"Keys between {quoted(args[0])} and {quoted(args[1])} will be deleted."
+        if sys.stdin.isatty():
+            confirm(f"{effect} Continue?", flag="--range")
+        else:
+            click.echo(
+                f"Warning: {effect} Please interrupt the command within next 2 seconds to cancel."
+                " You can provide `--range` flag to avoid the delay.",
+                err=True,
+            )
+            time.sleep(2)
     return request
 
 

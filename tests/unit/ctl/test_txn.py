@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from typing import Any
 
 import click
@@ -79,6 +80,15 @@ def test_requests() -> None:
     assert request("put \"my key\" 'a b' --lease=1f") == PutRequest(b"my key", b"a b", 31)
     assert request("get k --prefix --limit 3") == RangeRequest(b"k", b"l", limit=3)
     assert request("del a b --range --prev-kv") == DeleteRangeRequest(b"a", b"b", prev_kv=True)
+
+
+def test_a_person_must_confirm_that_two_keys_are_a_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    terminal = io.StringIO("n\ny\n")
+    terminal.isatty = lambda: True
+    monkeypatch.setattr("sys.stdin", terminal)
+    with pytest.raises(Failure, match="pass --range"):
+        request("del a z")
+    assert request("del a z") == DeleteRangeRequest(b"a", b"z")
 
 
 @pytest.mark.parametrize("line", ["", "touch k", "put", "put k", "get", "del a b c"])
