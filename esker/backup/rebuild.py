@@ -37,7 +37,6 @@ from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.storage.etcd_files.convert import append_digest
 from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease, EtcdMember, with_revision
-from esker.node.storage.restore import SAFE_BUMP, is_kubernetes_key
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.files import atomic_write
 
@@ -330,7 +329,7 @@ def write_snapshot(
     point: Point,
     path: str,
     *,
-    bump: int | None,
+    bump: int,
     lease_ttl: int = UNKNOWN_TTL_SECONDS,
     old_auth: bool = False,
     reporter: Reporter = SILENT,
@@ -338,9 +337,9 @@ def write_snapshot(
     """Durably write `point` as a snapshot in etcd's format, with the history that the cluster had.
 
     With `bump`, the revision becomes that much higher than any in the backup, and all history is
-    compacted. None bumps only Kubernetes data. If users or roles have changed since the snapshot,
-    they come from a later one. If there is none, this raises StaleAuth unless `old_auth`. On
-    BackupError or OSError, `path` is not created.
+    compacted. If users or roles have changed since the snapshot, they come from a later one. If
+    there is none, this raises StaleAuth unless `old_auth`. On BackupError or OSError, `path` is not
+    created.
     """
     with open_history(catalog, point, reporter) as history, atomic_write(path) as part:
         wanted, source = history.tail.auth, history.base._replace(auth=history.auth)
@@ -353,9 +352,6 @@ def write_snapshot(
                 wanted = source.auth
             elif wanted.enabled and not old_auth:
                 raise stale_auth(history.auth, f"the snapshot from {show_time(source.time)}")
-        if bump is None:
-            kubernetes = any(is_kubernetes_key(key) for _, key, _ in history.rows())
-            bump = SAFE_BUMP if kubernetes else 0
         revision, members = catalog.highest + bump if bump else point.revision, history.members()
         with open(part, "wb") as file:
             os.fchmod(file.fileno(), 0o600)

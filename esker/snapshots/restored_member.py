@@ -44,7 +44,7 @@ from esker.raft.wal.replay import WalError
 class RestoredMember:
     """Rows are passed in etcd's format. The constructor raises RestoreError or OSError.
 
-    - `revision`: the current revision.
+    - `revision`: that of its data. A bump by `snapshot restore` does not count, and stays.
     - `leases`, `auth`: the rows of the buckets `lease` and `auth`.
     """
 

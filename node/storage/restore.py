@@ -16,8 +16,7 @@ import hashlib
 import os
 import shutil
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import lmdb
@@ -29,7 +28,6 @@ from esker.mvcc.lmdb.checksums import Tables, unseal
 from esker.mvcc.lmdb.files import CONSISTENT_INDEX, ENGINE, SPARE_BYTES, TABLES_MAX, rewrite
 from esker.mvcc.lmdb.generations import sync_path
 from esker.mvcc.lmdb.rows import read_rows
-from esker.mvcc.record import decode_event
 from esker.mvcc.revision import decode_row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -67,12 +65,22 @@ from esker.raft.wal.wal import Wal
 GENERATION = "00000001"
 SAFE_BUMP = 1_000_000_000
 """More revisions than a cluster can have used since its backup, so clients see none twice."""
+BUMP_MAX = 1 << 60
 
-_SAMPLE_ROWS = 10_000
+_CLOCK_START, _REVISIONS_PER_SECOND = 1_798_761_600, 10_000
+"""From 2027 on, this stays below 10**14 for 300 years. Lua clients print no larger integers."""
 
 
 class RestoreError(Exception):
     """The restore failed. The message says why."""
+
+
+def revision_by_clock() -> int:
+    """Return a revision that no cluster has reached since an earlier restore to such a revision.
+
+    A bump alone would repeat its revisions if the same or an older file is restored later.
+    """
+    return int(time.time() - _CLOCK_START) * _REVISIONS_PER_SECOND
 
 
 def restore_snapshot(
@@ -212,46 +220,23 @@ def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int, see
     revisions would miss the new cluster's first events, or mistake stale data for current. After
     the bump their watches fail with `compacted`, and they reload everything.
     """
-    current, _ = stored_revisions(environment, tables)
+    current = max(stored_revisions(environment, tables))
     with tables.transaction() as writes:
         writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(max(current, seen) + bump)})
 
 
 def stored_revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tuple[int, int]:
-    """Return the current revision, and the compact revision or 0."""
+    """Return the revision that the rows lead to, and the compact revision or 0. That is the higher
+    of the two after a bump, until the member has started.
+    """
     with environment.begin() as txn:
         newest = txn.cursor(tables[KEY])
         written = decode_row_key(newest.key()).main if newest.last() else FIRST_REV
-        compacted = 0
-        for name in (SCHEDULED_COMPACTED_REV, FINISHED_COMPACTED_REV):
-            if stored := txn.get(name, db=tables[META]):
-                compacted = max(compacted, decode_int(unseal(META, name, stored)))
-    return max(written, compacted), compacted
-
-
-def is_kubernetes_key(key: bytes) -> bool:
-    """Return whether an API server has written `key`. The last two tests cover --etcd-prefix."""
-    return (
-        key.startswith((b"/registry/", b"/kubernetes.io/"))
-        or key == b"compact_rev_key"
-        or key.endswith(b"/namespaces/kube-system")
-    )
-
-
-def needs_revision_bump(data_dir: str) -> bool:
-    """Return whether a freshly restored member holds Kubernetes data that is not compacted at its
-    current revision. Kubernetes writes constantly, so only the newest rows are examined.
-    """
-    directory = os.path.join(Directories.under(data_dir, "").backend, GENERATION)
-    with lmdb.open(
-        directory, readonly=True, lock=False, max_dbs=TABLES_MAX, **ENGINE
-    ) as environment:
-        tables = {name: environment.open_db(name.encode(), create=False) for name in (KEY, META)}
-        current, compacted = stored_revisions(environment, tables)
-        with environment.begin() as txn:
-            newest: Iterable[Any] = islice(txn.cursor(tables[KEY]).iterprev(), _SAMPLE_ROWS)
-            keys = (decode_event(key, unseal(KEY, key, row)).kv.key for key, row in newest)
-            return compacted < current and any(map(is_kubernetes_key, keys))
+        scheduled, finished = (
+            decode_int(unseal(META, name, row)) if (row := txn.get(name, db=tables[META])) else 0
+            for name in (SCHEDULED_COMPACTED_REV, FINISHED_COMPACTED_REV)
+        )
+    return max(written, finished), max(scheduled, finished)
 
 
 def _digest(path: str, bump_revision: int) -> str:

@@ -107,7 +107,9 @@ def served(client: Client, **options: Any) -> State:
 def restore_into(
     cluster: Iterable[Member], snapshot: Path, etcdutl: str = "", *options: str
 ) -> None:
-    """Create the data directories of a stopped cluster, with `etcdutl` if it runs etcd."""
+    """Create the data directories of a stopped cluster, with `etcdutl` if it runs etcd. Without
+    `options`, the revision is not bumped.
+    """
     for member in cluster:
         member.wipe()
         flags = {**member.identity_flags(), **member.flags}
@@ -117,7 +119,7 @@ def restore_into(
         if etcdutl:
             subprocess.run([etcdutl, *command], check=True, capture_output=True, timeout=60)
         else:
-            ok(*command, at="")
+            ok(*command, *(() if options else ["--bump-revision=0"]), at="")
 
 
 def _receipt(revision: int) -> KeyValue:

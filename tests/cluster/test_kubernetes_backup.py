@@ -72,7 +72,7 @@ async def test_a_restore_to_a_time_replaces_the_caches(cluster: Cluster, tmp_pat
             old_watch = asyncio.ensure_future(anext(server.watch(CONFIG_MAPS, newer["added"])))
 
             out = ok("backup", "restore", backup.destination, str(file), f"--to={moment}", at="")
-            assert "This is Kubernetes data" in out
+            assert "was bumped" in out
             cluster.end()
             await asyncio.to_thread(restore_into, cluster, file)
             await asyncio.to_thread(cluster.start)

@@ -62,7 +62,7 @@ from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
 from esker.node.runtime.durations import human_duration
-from esker.node.storage.restore import RestoreError
+from esker.node.storage.restore import BUMP_MAX, SAFE_BUMP, RestoreError
 from esker.objects.quoting import quoted
 from esker.raft.net.sockets import dual_stack_socket
 
@@ -234,8 +234,10 @@ def verify(args: Sequence[str], generation: str) -> None:
 @_OLD_AUTH
 @click.option(
     "--bump-revision",
-    type=click.IntRange(0, 1 << 60),
-    help="raise the revision and compact all history [1000000000 for Kubernetes data, else 0]",
+    type=click.IntRange(0, BUMP_MAX),
+    default=SAFE_BUMP,
+    help="raise the revision and compact all history, so that clients reload; 0 keeps both"
+    f" [{SAFE_BUMP}]",
 )
 def restore(
     *,
@@ -244,7 +246,7 @@ def restore(
     generation: str,
     lease_ttl: int,
     old_auth: bool,
-    bump_revision: int | None,
+    bump_revision: int,
 ) -> None:
     """Write a snapshot of any point in the backup: backup restore <destination> <new file>.
 
@@ -270,10 +272,9 @@ def restore(
     except OSError as error:
         fail(f"cannot write {path} or a temporary file: {error.strerror}", IO_ERROR)
     lines = [f"Restored {point} to {path}."]
-    if result.revision != point.revision:
-        why = "This is Kubernetes data, so the" if bump_revision is None else "The"
+    if bump_revision:
         lines.append(
-            f"{why} revision was bumped to {result.revision} and marked compacted, which makes"
+            f"The revision was bumped to {result.revision} and marked compacted, which makes"
             " watchers reload."
         )
     lines.append(
@@ -284,7 +285,7 @@ def restore(
     if result.wanted_auth.enabled and not result.auth.covers(result.wanted_auth):
         state = "out of date" if result.auth.enabled else "disabled, so anyone can read the data"
         click.echo(f"Warning: authentication is {state}.", err=True)
-    lines += _next_steps(path, result)
+    lines += _next_steps(path, result, is_bumped=bump_revision > 0)
     _warn_of_leases(result.guessed, lease_ttl)
     facts = {
         "restored_revision": point.revision,
@@ -448,7 +449,7 @@ def _count(keys: Sequence[bytes]) -> str:
     return "1 key" if len(keys) == 1 else f"{len(keys)} keys"
 
 
-def _next_steps(path: str, result: Restored) -> Iterator[str]:
+def _next_steps(path: str, result: Restored, *, is_bumped: bool) -> Iterator[str]:
     if not (members := result.members):
         return
     yield "To run the cluster on it, create a new data directory for each member:"
@@ -464,6 +465,7 @@ def _next_steps(path: str, result: Restored) -> Iterator[str]:
                     cluster,
                 ),
                 *("--initial-advertise-peer-urls", ",".join(each.peerURLs or ())),
+                *(() if is_bumped else ("--bump-revision", "0")),
             ]
         )
     yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."

@@ -17,7 +17,13 @@ from esker.node.runtime.sizes import human_bytes
 from esker.node.storage.bootstrap import LEFT_BY_RESTORES, Directories
 from esker.node.storage.etcd_files.convert import ConversionError, append_digest, to_etcd
 from esker.node.storage.etcd_files.directory import DATABASE
-from esker.node.storage.restore import RestoreError, needs_revision_bump, restore_snapshot
+from esker.node.storage.restore import (
+    BUMP_MAX,
+    SAFE_BUMP,
+    RestoreError,
+    restore_snapshot,
+    revision_by_clock,
+)
 from esker.node.storage.verification import verify_backup, verify_member
 from esker.raft.wal.replay import NewerWal
 from esker.snapshots.download import choose_endpoint, download
@@ -165,16 +171,20 @@ def verify(args: Sequence[str], wal_dir: str) -> None:
     "--initial-advertise-peer-urls", default="http://localhost:2380", help="this member's peer URLs"
 )
 @click.option("--skip-hash-check", is_flag=True, help="accept a file without a checksum")
-@click.option("--bump-revision", type=click.IntRange(0), default=0, help="increase the revision")
 @click.option(
-    "--mark-compacted", is_flag=True, help="compact all old revisions (required by --bump-revision)"
+    "--bump-revision",
+    type=click.IntRange(0, BUMP_MAX),
+    help="raise the revision and compact all history, so that clients reload; 0 keeps both"
+    f" [at least {SAFE_BUMP}]",
 )
+@click.option("--mark-compacted", is_flag=True, help="implied by a bump")
 @click.option("--initial-memory-map-size", type=int, expose_value=False, hidden=True)
 def restore(
     *,
     args: Sequence[str],
     data_dir: str,
     skip_hash_check: bool,
+    bump_revision: int | None,
     mark_compacted: bool,
     **flags: Any,
 ) -> None:
@@ -185,8 +195,13 @@ def restore(
     stopped member. The last two end without a SHA-256 digest, so they need --skip-hash-check.
     """
     path = single_arg(args, "snapshot restore expects one argument")
-    if mark_compacted != (flags["bump_revision"] > 0):
-        fail("--mark-compacted required if --revision-bump > 0", BAD_ARGUMENTS)
+    if mark_compacted and bump_revision == 0:
+        fail("--mark-compacted needs a --bump-revision above 0", BAD_ARGUMENTS)
+    flags["bump_revision"] = SAFE_BUMP if bump_revision is None else bump_revision
+    names = {entry.partition("=")[0] for entry in flags["initial_cluster"].split(",")}
+    if bump_revision is None and len(names) == 1:
+        # Several members are restored at different times, and must get the same revision.
+        flags["seen_revision"] = revision_by_clock()
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not LEFT_BY_RESTORES.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
@@ -199,13 +214,6 @@ def restore(
     except (RestoreError, OSError) as error:
         fail(str(error))
     click.echo(f"Restored {path} to {data_dir}")
-    if needs_revision_bump(data_dir):
-        click.echo(
-            "Warning: this is Kubernetes data. If the cluster was written to after the snapshot,"
-            " controllers will keep stale caches. In that case, restore every member again with"
-            " `--bump-revision 1000000000 --mark-compacted`.",
-            err=True,
-        )
 
 
 # convert

@@ -125,7 +125,8 @@ def backup(tmp_path: Path) -> Backup:
 
 def restore(backup: Backup, *flags: str) -> tuple[int, Path]:
     file = backup.path.parent / "restored.db"
-    return run(["backup", "restore", str(backup.path), str(file), *flags]), file
+    command = ["backup", "restore", str(backup.path), str(file), "--bump-revision=0", *flags]
+    return run(command), file
 
 
 revisions = st.integers(1, 20)
@@ -313,11 +314,11 @@ def test_verify_compares_the_changes_with_the_next_snapshot(backup: Backup, caps
 
 
 @pytest.mark.parametrize(("flags", "bump"), [((), 10**9), (("--bump-revision=0",), 0)])
-def test_kubernetes_data_is_bumped_past_the_whole_backup(tmp_path, flags, bump, capsys) -> None:
-    backup = Backup(tmp_path / "backup", prefix=b"/registry/pods/")
+def test_a_restore_is_bumped_past_the_whole_backup(backup: Backup, flags, bump, capsys) -> None:
     backup.fill()
-    _, file = restore(backup, "--to=15", *flags)
-    assert ("This is Kubernetes data" in capsys.readouterr().out) == bool(bump)
+    file = backup.path.parent / "restored.db"
+    assert run(["backup", "restore", str(backup.path), str(file), "--to=15", *flags]) == 0
+    assert ("was bumped" in capsys.readouterr().out) == bool(bump)
     expected = (60 + bump, 60 + bump) if bump else (0, 15)
     assert snapshot_revisions(BboltFile(file.read_bytes())) == expected
     assert sorted(kv.mod_revision for kv in keys_in(file).values()) == list(range(9, 16))

@@ -1,4 +1,4 @@
-"""What `snapshot restore` and `snapshot convert` say about the file that they are given."""
+"""The arguments of `snapshot restore` and `snapshot convert`."""
 
 from __future__ import annotations
 
@@ -7,26 +7,26 @@ from pathlib import Path
 import pytest
 
 from esker.ctl.__main__ import run
-from tests.etcd_snapshots import in_lmdb_format, unpack
+from esker.snapshots.restored_member import RestoredMember
+from tests.etcd_snapshots import unpack
 
-BUMP = "--bump-revision 1000000000 --mark-compacted"
+THREE = "--initial-cluster=default=http://localhost:2380,b=http://b:1,c=http://c:1"
 
 
-def test_kubernetes_data_needs_a_bump(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    def stderr(command: str) -> str:
-        assert run(command.split()) == 0
-        return capsys.readouterr().err
-
-    monkeypatch.chdir(tmp_path)
-    kubernetes = unpack("kubernetes-3.6", tmp_path)
-    assert BUMP in stderr(f"snapshot restore {kubernetes} --data-dir plain")
-    assert BUMP in stderr(f"snapshot restore {in_lmdb_format(kubernetes)} --data-dir old")
-    assert not stderr(f"snapshot restore {kubernetes} --data-dir bumped {BUMP}")
-    stderr("snapshot convert bumped/member/backend/00000001/data.mdb bumped.db")
-    assert not stderr("snapshot restore bumped.db --data-dir again")
-    assert not stderr(f"snapshot restore {unpack('lock-3.6', tmp_path)} --data-dir other")
+@pytest.mark.parametrize(
+    ("flags", "bump"),
+    [
+        ([THREE], 1_000_000_000),
+        (["--bump-revision=7", "--mark-compacted"], 7),
+        (["--bump-revision=7"], 7),
+        (["--bump-revision=0"], 0),
+    ],
+)
+def test_the_bump(tmp_path: Path, flags: list[str], bump: int) -> None:
+    snapshot, target = str(unpack("lock-3.6", tmp_path)), str(tmp_path / "restored")
+    assert run(["snapshot", "restore", snapshot, "--data-dir", target, *flags]) == 0
+    member = RestoredMember(target, "")
+    assert max(0, member._compacted - member.revision) == bump
 
 
 def test_the_order_of_arguments_in_kubernetes_guides(tmp_path: Path) -> None:
