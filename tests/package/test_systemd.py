@@ -44,7 +44,15 @@ def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
     unit.write_text(text)
     command = ["systemd-analyze", "verify", str(unit)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 0 and name not in done.stderr, done.stderr  # A typo only warns.
+
+
+def test_the_member_is_never_given_up() -> None:
+    """By default, systemd gives up after five starts in ten seconds, takes SIGHUP for a clean exit,
+    and stops a service if the kernel kills one of its children.
+    """
+    lines = set((FOLDER / "esker.service").read_text().splitlines())
+    assert lines >= {"StartLimitIntervalSec=0", "Restart=always", "OOMPolicy=continue"}
 
 
 def docker(*arguments: str, seconds: float = 60) -> subprocess.CompletedProcess[str]:
@@ -125,7 +133,7 @@ def test_commands_of_the_page(machine: Run) -> None:
     for step in (START, *USE):
         check(machine, step)
 
-    machine("systemctl kill --signal=KILL esker")
+    machine("systemctl kill --signal=HUP esker")
     state = "systemctl show --property=NRestarts --property=ActiveState esker"
     restarted = {"NRestarts=1", "ActiveState=active"}
     wait_until("esker is started again", lambda: set(machine(state).stdout.split()) == restarted)
