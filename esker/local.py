@@ -157,7 +157,7 @@ def read_members(
 
 def _read_table(path: Path) -> Mapping[str, Any]:
     try:
-        return tomllib.loads(path.read_text())
+        return tomllib.loads(path.read_text("utf-8-sig"))
     except OSError as error:
         raise LocalError(f"cannot read {path}: {error.strerror}") from error
     except ValueError as error:

@@ -35,7 +35,7 @@ def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig
     read_arguments(raw, arguments)
     read_environment(raw, environment)
     path, _ = raw.values.get("config-file", ("", ""))
-    if path.endswith(".toml"):
+    if path.lower().endswith(".toml"):
         read_toml(raw, path)
     elif path:
         return _build(_from_yaml(raw, path))

@@ -155,14 +155,16 @@ def read_toml(raw: RawSettings, path: str) -> None:
     import tomllib
 
     try:
-        with open(path, "rb") as file:
-            table = tomllib.load(file)
+        with open(path, encoding="utf-8-sig") as file:
+            table = tomllib.loads(file.read())
     except OSError as error:
         raw.errors.append(f"config-file: cannot read {path}: {error.strerror}")
         return
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raw.errors.append(f"config-file: {path} is not valid TOML: {error}")
         return
+    if all(value in ("", []) for value in table.values()):
+        raw.errors.append(_no_settings(path, "name = value"))
     for key, value in table.items():
         where = f"{path}: {key}"
         match value:
@@ -180,28 +182,24 @@ def read_toml(raw: RawSettings, path: str) -> None:
 
 def read_yaml(raw: RawSettings, path: str) -> None:
     """Read an etcd YAML file, whose keys are flag names and SECTIONS. Unknown keys only get a
-    warning, because etcd ignores them.
+    warning, because etcd ignores them. `raw` must have no values yet.
     """
     import yaml
 
     try:
-        with open(path, encoding="utf-8") as file:
+        with open(path, "rb") as file:
             # BaseLoader keeps every scalar as a string, for the flag's own parser.
             table = yaml.load(file, Loader=yaml.BaseLoader)
     except OSError as error:
         raw.errors.append(f"config-file: cannot read {path}: {error.strerror}")
         return
-    except (yaml.YAMLError, UnicodeDecodeError) as error:
+    except yaml.YAMLError as error:
         reason = " ".join(str(error).split())
         raw.errors.append(
             f"config-file: {path} is not valid YAML (a TOML file must end in .toml): {reason}"
         )
         return
-    if not isinstance(table, dict):
-        if table:
-            raw.errors.append(f"config-file: {path} has no settings of the form `name: value`")
-        return
-    for key, value in table.items():
+    for key, value in table.items() if isinstance(table, dict) else ():
         where = f"{path}: {key}"
         if key in SECTIONS and isinstance(value, dict):
             for part, text in value.items():
@@ -211,6 +209,13 @@ def read_yaml(raw: RawSettings, path: str) -> None:
             raw.offer("discovery-endpoints", str(value), where)
         else:
             _offer_yaml(raw, key, value, where)
+    if not (raw.values or raw.unused or raw.errors):
+        raw.errors.append(_no_settings(path, "name: value"))
+
+
+def _no_settings(path: str, form: str) -> str:
+    """A template that rendered nothing would otherwise found a new, empty cluster."""
+    return f"config-file: {path} has no settings of the form `{form}`"
 
 
 def _offer_yaml(raw: RawSettings, name: str, value: object, where: str) -> None:

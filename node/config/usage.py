@@ -35,6 +35,7 @@ file named by `--config-file`.
 - In a file that ends in `.toml`, the keys are the flag names. Flags override variables, and
   variables override the file.
 - Any other file is read as an etcd YAML file. As in etcd, it replaces all flags and variables.
+- A file without any settings is an error.
 
 Durations need a unit, such as `100ms`, `10s`, `5m` or `1h30m`. In the YAML file a bare number means
 nanoseconds, as in etcd. esker also accepts the `experimental-` flag names and `--feature-gates`.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -79,16 +80,24 @@ def test_file_replaces_flags_and_variables(tmp_path: Path) -> None:
 
 def test_unknown_keys_get_a_warning(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
-    config = read(path, "frobnicate: 1\nclient-transport-security: {ca-file: x}\n")
+    config = read(path, "name: a\nfrobnicate: 1\nclient-transport-security: {ca-file: x}\n")
     assert config.notes == (
         f"{path}: frobnicate is not an etcd setting and is ignored",
         f"{path}: client-transport-security: ca-file is not an etcd setting and is ignored",
     )
 
 
-@pytest.mark.parametrize("text", ["", "# nothing\n", "---\n", "client-transport-security:\n"])
-def test_a_file_without_settings(text: str, tmp_path: Path) -> None:
-    assert read(tmp_path / "etcd.yml", text).name == "default"
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        *product(("etcd.yml", "n1.toml"), ("", " \n", "# nothing\n", "\ufeff")),
+        *product(["etcd.yml"], ("---\n", "{}", "null", "name:\n", "client-transport-security:\n")),
+        ("n1.toml", 'name = ""'),
+    ],
+)
+def test_a_file_without_settings_is_rejected(name: str, text: str, tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=f"{name} has no settings"):
+        read(tmp_path / name, text, "--name=flag")
 
 
 WRONG = [

@@ -382,6 +382,12 @@ def test_file_may_be_named_by_the_environment(tmp_path: Path) -> None:
     assert config.listen_metrics_urls == ("http://[::1]:8", "http://[::1]:9")
 
 
+def test_a_toml_file_from_windows(tmp_path: Path) -> None:
+    file = tmp_path / "N1.TOML"
+    file.write_bytes(b'\xef\xbb\xbfname = "file"\r\n')
+    assert load([f"--config-file={file}"], {}).name == "file"
+
+
 def test_toml_errors_name_file_and_key(tmp_path: Path) -> None:
     file = tmp_path / "c.toml"
     file.write_text("nam = 1\nproxy = true\nname = 1.5\nmax-learners = -1\n[log-level]\n")
