@@ -183,7 +183,8 @@ def _rejection(headers: dict[bytes, bytes]) -> GrpcHead | None:
         text = f'invalid gRPC request content-type "{_decoded(kind)}"'
         return rejected(415, INVALID_ARGUMENT, text)
     for name, value in headers.items():
-        if name.endswith(b"-bin") and not _is_base64(value):
+        # A proxy may join the values of a repeated header with commas.
+        if name.endswith(b"-bin") and not all(map(_is_base64, value.split(b","))):
             return rejected(400, INTERNAL, f"malformed binary metadata: {_decoded(name)}")
     method = headers.get(b":method", b"")
     if method != b"POST":
@@ -197,6 +198,7 @@ def _rejection(headers: dict[bytes, bytes]) -> GrpcHead | None:
 
 
 def _is_base64(text: bytes) -> bool:
+    text = text.strip()
     try:
         b64decode(text + b"=" * (-len(text) % 4), validate=True)
     except binascii.Error:

@@ -189,6 +189,12 @@ async def test_the_response_echoes_the_content_type(member: LoneMember, kind: st
     assert [response["content-type"] for response in responses] == [kind, kind]
 
 
+async def test_binary_metadata_may_be_joined_with_commas(member: LoneMember) -> None:
+    wire = Wire(member)
+    wire.send(call(1, PUT_PATH, PUT, x_bin="YQ==,YWI, YWJj"))
+    assert await wire.status() == (0, "")
+
+
 REJECTED_HEADERS: list[tuple[str, dict[str, str | bytes], str, int, str]] = [
     (PUT_PATH, {"content-type": "application/grpc-web"}, "415", 3, '"application/grpc-web"'),
     (PUT_PATH, {":method": "GET"}, "405", 13, ':method "GET" which should be POST'),
