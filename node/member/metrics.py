@@ -3,6 +3,9 @@
 Components count in plain attributes, which keeps the hot path cheap, and are read on each scrape.
 This module reads Raft, the store, the peers and the API; a feature has its own `Feature.metrics`.
 As in etcd, some metrics whose names end in `_total` are gauges.
+
+An error counter exists from the start: Prometheus sees no increase in the first sample of a series,
+so an alert on its rate would miss the first burst.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 from typing import Any
 
@@ -42,7 +45,8 @@ def render(parts: Parts, api: ApiCounters) -> bytes:
     Go prints whole numbers without `.0`, and scripts that were written for etcd match on that.
     """
     page = generate_latest(_MemberCollector(parts, api))
-    return _ADDED_TOTAL.sub(rb"\1", page).replace(b".0\n", b"\n")
+    page = _ADDED_TOTAL.sub(rb"\1", page).replace(b".0\n", b"\n")
+    return page + "".join(_handled(api.methods)).encode()
 
 
 class _MemberCollector(Collector):
@@ -215,8 +219,6 @@ def _operations(parts: Parts) -> Iterator[Metric]:
 
 
 def _peers(parts: Parts) -> Iterator[Metric]:
-    """Yield per-peer metrics. As in etcd, a failure counter appears after the first failure."""
-
     def counter(name: str, description: str, *labels: str) -> CounterMetricFamily:
         return CounterMetricFamily("etcd_network_" + name, description, labels=labels)
 
@@ -233,10 +235,8 @@ def _peers(parts: Parts) -> Iterator[Metric]:
         peer = f"{member:x}"
         sent.add_metric([peer], counters.sent_bytes)
         received.add_metric([peer], counters.received_bytes)
-        if counters.dropped_messages:
-            dropped.add_metric([peer], counters.dropped_messages)
-        if counters.snapshot_receive_failures:
-            failed.add_metric([peer], counters.snapshot_receive_failures)
+        dropped.add_metric([peer], counters.dropped_messages)
+        failed.add_metric([peer], counters.snapshot_receive_failures)
         active.add_metric([local, peer], transport.active_since(member) is not None)
         lost.add_metric([local, peer], counters.connections_lost)
     known = GaugeMetricFamily(
@@ -347,19 +347,25 @@ def _api(counters: ApiCounters) -> Iterator[Metric]:
     yield _counter("etcd_server_health_success", "Successful /health checks.", counters.healthy)
     yield _counter("etcd_server_health_failures", "Failed /health checks.", counters.unhealthy)
     started = CounterMetricFamily("grpc_server_started_total", "Started RPCs.", labels=_RPC_LABELS)
-    handled = CounterMetricFamily(
-        "grpc_server_handled_total",
-        "Completed RPCs, by status code. Canceled means that the client went away.",
-        labels=[*_RPC_LABELS, "grpc_code"],
-    )
     totals = {"unary": 0, "stream": 0}
     for method in counters.methods:
-        labels = _rpc_labels(method)
-        started.add_metric(labels, method.started)
+        started.add_metric(_rpc_labels(method), method.started)
         totals["unary" if method.rpc.kind is Kind.UNARY else "stream"] += method.started
-        for code, count in method.handled.items():
-            handled.add_metric([*labels, CODE_NAMES[code]], count)
-    yield from (started, handled, _client_versions(counters, totals))
+    yield from (started, _client_versions(counters, totals))
+
+
+def _handled(methods: Iterable[Method]) -> Iterator[str]:
+    """Yield the lines of a counter for every method and code. For these 900 series,
+    prometheus_client would take three times as long as for the rest of the page.
+    """
+    name = "grpc_server_handled_total"
+    description = "Completed RPCs, by status code. Canceled means that the client went away."
+    yield f"# HELP {name} {description}\n# TYPE {name} counter\n"
+    for method in methods:
+        kind, service, rpc = _rpc_labels(method)
+        labels = f'grpc_method="{rpc}",grpc_service="{service}",grpc_type="{kind}"'
+        for code, code_name in CODE_NAMES.items():
+            yield f'{name}{{grpc_code="{code_name}",{labels}}} {method.handled.get(code, 0)}\n'
 
 
 def _client_versions(counters: ApiCounters, totals: dict[str, int]) -> Metric:

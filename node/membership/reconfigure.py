@@ -52,6 +52,14 @@ _CAUGHT_UP_SHARE = 0.9
 """A learner has caught up when it has this share of the leader's log."""
 _RETRY_SECONDS = 0.05
 
+_PROMOTION_REJECTIONS = (
+    errors.LearnerNotReady,
+    errors.MemberNotFound,
+    errors.NotEnoughStarted,
+    errors.NotLearner,
+    errors.Unhealthy,
+)
+
 _ERRORS: dict[str, type[errors.ApplyError]] = {
     cls.__name__: cls
     for cls in (
@@ -128,7 +136,9 @@ class MemberChanges(Feature):
         self._loop = asyncio.get_running_loop()
         self._changing = asyncio.Lock()
         self.promoted_total = 0
-        self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter()
+        self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter(
+            dict.fromkeys(_PROMOTION_REJECTIONS, 0)
+        )
         peer_rpc.register(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
 
     def metrics(self) -> Iterator[Metric]:

@@ -105,7 +105,7 @@ def test_etcds_alerts_and_dashboards_find_their_metrics(new_cluster: NewCluster)
 
     def failures() -> bool:
         client.put(b"a", b"2")
-        return any("sent_failures" in sample.name for sample in samples(cluster))
+        return any("sent_failures" in each.name and each.value for each in samples(cluster))
 
     wait_until("messages to the stopped member are counted as failed", failures)
     assert missing(ETCD, samples(cluster)) == []

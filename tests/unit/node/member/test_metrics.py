@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -87,6 +88,13 @@ def test_counters_without_total_in_their_names(member: LoneMember) -> None:
         assert f"# TYPE etcd_server_{name} counter\n" in text
 
 
+def test_error_counters_start_at_zero(member: LoneMember) -> None:
+    """Prometheus computes no increase for the first sample of a series."""
+    page = page_of(member)
+    assert re.search(r'handled_total{grpc_code="ResourceExhausted",grpc_method="Put".*} 0\n', page)
+    assert re.search(r'promote_failures{Reason=".* in sync with leader"} 0\n', page)
+
+
 def test_numbers_are_their_owners(member: LoneMember) -> None:
     counters = member.client_port.counters
     put = member.methods["KV/Put"]
@@ -168,7 +176,8 @@ def test_peers(member: LoneMember) -> None:
     assert shown[peer + "sent_bytes_total", (("To", "a"),)] == 100
     assert shown[peer + "received_bytes_total", (("From", "b"),)] == 60
     assert shown[peer + "sent_failures_total", (("To", "b"),)] == 3
-    assert (peer + "sent_failures_total", (("To", "a"),)) not in shown
+    assert shown[peer + "sent_failures_total", (("To", "a"),)] == 0
+    assert shown[peer + "received_failures_total", (("From", "a"),)] == 0
     local = ("Local", "5")
     assert shown["etcd_network_active_peers", (local, ("Remote", "a"))] == 1
     assert shown["etcd_network_active_peers", (local, ("Remote", "b"))] == 0
