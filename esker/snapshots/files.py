@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 import zlib
@@ -26,6 +27,7 @@ from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError
 
 _ROW_KEY = struct.Struct(">qcq")
+_CANNOT_SYNC = errno.EACCES, errno.EBADF, errno.EINVAL, errno.ENOSYS, errno.ENOTSUP
 
 
 @contextmanager
@@ -35,10 +37,21 @@ def atomic_write(path: str) -> Iterator[str]:
     try:
         yield part
         os.replace(part, path)
-        sync_path(os.path.dirname(path) or ".")
+        sync_directory_if_possible(os.path.dirname(path) or ".")
     finally:
         if os.path.exists(part):
             os.unlink(part)
+
+
+def sync_directory_if_possible(path: str) -> None:
+    """Fsync a directory, unless it is write-only or its file system cannot, as with some FUSE and
+    SMB mounts. An I/O error is still raised. Not for a member's files, which must be durable.
+    """
+    try:
+        sync_path(path)
+    except OSError as error:
+        if error.errno not in _CANNOT_SYNC:
+            raise
 
 
 class Contents(NamedTuple):

@@ -39,6 +39,7 @@ from esker.node.storage.restore import (
     stored_revisions,
 )
 from esker.raft.wal.replay import WalError
+from esker.snapshots.ownership import inherit_owner
 
 
 class RestoredMember:
@@ -56,7 +57,8 @@ class RestoredMember:
                 f"{data_dir} is not from `eskerctl snapshot restore`; run that first"
             )
         try:
-            self._cluster_id, self._flags = asyncio.run(self._read_membership())
+            with inherit_owner(data_dir, wal_dir):  # Opening the WAL may create a file.
+                self._cluster_id, self._flags = asyncio.run(self._read_membership())
             with open_tables(directories.backend) as (environment, tables):
                 self.revision, self._compacted = stored_revisions(environment, tables)
                 with environment.begin() as txn:
@@ -103,6 +105,12 @@ class RestoredMember:
         The cluster gets a new ID that depends on `revision`, so members that were advanced
         differently cannot form a cluster. After an interruption, restore the member again.
         """
+        with inherit_owner(self._data_dir, self._wal_dir):
+            self._rebuild(revision, rows, leases, compacted)
+
+    def _rebuild(
+        self, revision: int, rows: Iterable[Row], leases: list[Row], compacted: int
+    ) -> None:
         building = os.path.join(self._data_dir, BUILDING)
         config = load([*self._flags, f"--data-dir={building}", f"--wal-dir={self._wal_dir}"], {})
         directories, member = Directories.of(config), os.path.join(self._data_dir, "member")

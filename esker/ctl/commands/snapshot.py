@@ -35,6 +35,7 @@ from esker.snapshots.files import (
     require_complete,
     summarize,
 )
+from esker.snapshots.ownership import inherit_owner
 
 
 @click.group("snapshot", cls=Group)
@@ -209,7 +210,8 @@ def restore(
     if not skip_hash_check:
         check_digest(path, required=True)
     try:
-        with TERMINAL.counting("restore", in_bytes=True) as progress:
+        owner = inherit_owner(data_dir, flags["wal_dir"])
+        with owner, TERMINAL.counting("restore", in_bytes=True) as progress:
             restore_snapshot(path, data_dir=data_dir, advance=progress.advance, **flags)
     except (RestoreError, OSError) as error:
         fail(str(error))
