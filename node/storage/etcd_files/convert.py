@@ -22,7 +22,8 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.files import batches, read_file, write_file
 from esker.mvcc.restore import IndexRestore
-from esker.node.apply.schema import TABLES
+from esker.node.apply.requests import NAME_BYTES_MAX
+from esker.node.apply.schema import AUTH_ROLES, AUTH_USERS, TABLES
 from esker.node.storage.etcd_files.rows import (
     BUCKETS,
     EMPTY_BUCKETS,
@@ -51,7 +52,8 @@ def is_etcd_file(path: str) -> bool:
 def to_esker(source: str, target: str, advance: Advance, without: Collection[str] = ()) -> None:
     """Convert the etcd file `source` into a new, synced file in esker's format.
 
-    The tables `without` stay empty. Raises ConversionError if `source` is damaged.
+    The tables `without` stay empty. Raises ConversionError if `source` is damaged, or has a name
+    that esker cannot store.
     """
     left = os.path.getsize(source)
 
@@ -65,7 +67,24 @@ def to_esker(source: str, target: str, advance: Advance, without: Collection[str
         return _translated(opened, table) if is_wanted else iter(())
 
     with open_etcd_file(source) as opened:
+        for kind, table in (("user", AUTH_USERS), ("role", AUTH_ROLES)):
+            for name, _ in rows(table):
+                check_name(kind, name)
         write_file(target, left, TABLES, rows, written)
+
+
+def check_name(kind: str, name: bytes) -> None:
+    """Raise ConversionError unless esker can store this user or role.
+
+    etcd allows any 32 KiB. Only these names become LMDB keys, which have at most 511 bytes: a
+    client's key is part of its row's value.
+    """
+    text = name.decode(errors="replace")
+    if len(name) > NAME_BYTES_MAX or text.encode() != name:
+        raise ConversionError(
+            f"the {kind} {text[:NAME_BYTES_MAX]!r} has a name of {len(name)} bytes, and esker needs"
+            f" UTF-8 of at most {NAME_BYTES_MAX}. Replace that {kind} in etcd, and try again"
+        )
 
 
 def check_etcd_file(path: str) -> None:

@@ -26,7 +26,7 @@ from esker.node.api.status import MalformedMessage
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.requests import CLUSTER, AuthRequest, Caller, Identity, Request, encode
 from esker.node.codec.protobuf_reader import reader
-from esker.node.storage.etcd_files.convert import ConversionError
+from esker.node.storage.etcd_files.convert import ConversionError, check_name
 from esker.raft.core.types import Entry
 
 _BCRYPT_BYTES, _BCRYPT_COST = 72, 10
@@ -91,7 +91,10 @@ def replay(applier: Applier, entries: Iterable[Entry]) -> None:
 
 
 def _translated(request: Any) -> Request:
+    if isinstance(request, m.AuthRoleAddRequest):
+        check_name("role", request.name.encode())
     if isinstance(request, m.AuthUserAddRequest):
+        check_name("user", request.name.encode())
         has_password = not (request.options and request.options.no_password)
         return UserAddRequest(request.name, _hashed(request) if has_password else b"")
     if isinstance(request, m.AuthUserChangePasswordRequest):

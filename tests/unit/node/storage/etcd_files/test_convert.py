@@ -10,6 +10,7 @@ import google_crc32c
 import pytest
 
 from esker.bbolt.reader import BboltFile
+from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import is_tombstone
 from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.convert import (
@@ -18,7 +19,7 @@ from esker.node.storage.etcd_files.convert import (
     to_esker,
     to_etcd,
 )
-from esker.node.storage.etcd_files.rows import EtcdKeyValue
+from esker.node.storage.etcd_files.rows import BUCKETS, EtcdKeyValue
 from tests.etcd_snapshots import HASH_KV, read, unpack
 
 
@@ -83,3 +84,19 @@ def test_damaged_rows_are_rejected(tmp_path: Path) -> None:
         with pytest.raises(ConversionError, match=place):
             check_etcd_file(str(damaged))
         (tmp_path / "ours").unlink()
+
+
+@pytest.mark.parametrize(("bucket", "kind"), [(b"authUsers", "user"), (b"authRoles", "role")])
+def test_a_name_that_is_too_long(bucket: bytes, kind: str, tmp_path: Path) -> None:
+    def convert(length: int) -> None:
+        with (tmp_path / "etcd").open("wb") as file:
+            writer = BboltWriter(file)
+            for name in sorted(BUCKETS.values()):
+                writer.add_bucket(name, [(b"a" * length, b"")] if name == bucket else [])
+            writer.finish()
+        check_etcd_file(file.name)
+        to_esker(file.name, str(tmp_path / str(length)), no_progress)
+
+    convert(255)
+    with pytest.raises(ConversionError, match=f"the {kind} 'a+'.* has a name of 256 bytes"):
+        convert(256)

@@ -12,7 +12,7 @@ from esker.raft.core.types import Entry, EntryType
 from tests.bench.bench_space_kubernetes import field
 from tests.unit.node.apply_fixture import Machine
 
-TXN_FIELD = 6
+TXN_FIELD, ROLE_ADD_FIELD = 6, 1200
 PUT = m.TxnRequest(success=[m.RequestOp(request_put=m.PutRequest(b"color", b"red"))])
 
 
@@ -38,3 +38,9 @@ def test_a_write_that_etcd_may_have_accepted_is_an_error() -> None:
 def test_an_entry_that_cannot_be_decoded_is_an_error() -> None:
     with pytest.raises(ConversionError, match="entry 2 cannot be decoded"):
         replay_without_space(writer(m.TxnRequest)(PUT)[:-1])
+
+
+def test_a_name_that_is_too_long_is_an_error() -> None:
+    data = field(ROLE_ADD_FIELD, field(1, b"a" * 256))
+    with pytest.raises(ConversionError, match=r"the role 'a+'.* has a name of 256 bytes"):
+        replay(Machine().applier, [Entry(term=1, index=2, type=EntryType.NORMAL, data=data)])
