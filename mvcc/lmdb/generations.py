@@ -140,11 +140,13 @@ class Generation:
         self.readers = 0
         self.retired = False
         self._lock = threading.Lock()
+        file_bytes = os.path.getsize(self.path) if os.path.exists(self.path) else 0
         with self._classified():
             self.env = lmdb.open(
                 directory,
                 mode=0o600,
-                map_size=map_size,
+                # In a map that the file fills, even a delete would fail, again after each restart.
+                map_size=max(map_size, file_bytes * 3 // 2),
                 metasync=False,
                 max_readers=_READERS_MAX,
                 max_dbs=TABLES_MAX,

@@ -480,11 +480,14 @@ class QuotaRequest(ApiMessage, gc=False):
 
 
 class QuotaResponse(Response):
-    """The responding member's quota, in bytes. `replicated` means that it was set cluster-wide."""
+    """The responding member's quota, in bytes. `replicated` means that it was set cluster-wide, and
+    `lowered` that the member's limit on address space allows less than was set.
+    """
 
     revision: Header
     quota: int = 0
     replicated: bool = False
+    lowered: bool = False
 
 
 class SpaceRequest(ApiMessage, gc=False):

@@ -7,7 +7,6 @@ The order matters: certificates, disk, store and applier, network, Raft, service
 from __future__ import annotations
 
 import asyncio
-import resource
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
@@ -43,9 +42,7 @@ from esker.node.net.tls_expiry import CertificateExpiry
 from esker.node.replication.proposals import COUNTER_BITS, Proposals
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
-from esker.node.runtime.process import soft_limit
 from esker.node.runtime.scheduler import Scheduler
-from esker.node.runtime.sizes import NO_QUOTA_BYTES
 from esker.node.storage.bootstrap import (
     Directories,
     MemberIdentity,
@@ -55,6 +52,7 @@ from esker.node.storage.bootstrap import (
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.divergence import record_lost_writes
+from esker.node.storage.map_size import map_bytes
 from esker.node.storage.recovery import Recoveries, SeenRestores
 from esker.raft.core.config import Config
 from esker.raft.core.errors import Diverged
@@ -65,19 +63,6 @@ from esker.raft.net.discovery import Discovery
 from esker.raft.net.handshake import PeerIdentity
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.wal.thread import WalThread
-
-_MAP_BYTES_MIN = 128 << 30
-"""Minimum LMDB map size, whatever the quota.
-
-Committed writes are applied even if they exceed the quota. If one did not fit in the map, the
-member would crash, and crash again on every restart. The map uses address space, but no disk or
-memory. Defragmentation needs two maps, which still fit in the 39-bit address space of small
-machines.
-"""
-_MAP_BYTES_MAX = 16 << 40
-"""Maximum LMDB map size. Some operators use a huge quota to mean "none", but a process has only
-128 TiB of address space.
-"""
 
 
 class Loaded(NamedTuple):
@@ -271,14 +256,10 @@ class Builder:
 
     def _open_backend(self, path: str) -> LmdbBackend:
         config, loop = self._config, self._loop
-        unlimited = config.quota_backend_bytes == NO_QUOTA_BYTES
-        wanted = 0 if unlimited else 4 * config.quota_backend_bytes
-        # Under `ulimit -v`, leave room for a second generation and for the rest of the process.
-        allowed = min(_MAP_BYTES_MAX, soft_limit(resource.RLIMIT_AS) // 4)
         backend: LmdbBackend = self._seams.backend(
             path,
             tables=TABLES,
-            map_size=min(max(_MAP_BYTES_MIN, wanted), allowed),
+            map_size=map_bytes(config.quota_backend_bytes),
             post=loop.call_soon_threadsafe,
             clock=loop.time,
             limits=BatchLimits(

@@ -161,8 +161,8 @@ class MaintenanceService:
         check(request)
         if request.action != QuotaAction.GET:
             await self._consensus.ask(request, caller)
-        revision = self._replica.store.current_rev
-        return QuotaResponse(revision, self._quota.bytes, self._quota.replicated)
+        revision, quota = self._replica.store.current_rev, self._quota
+        return QuotaResponse(revision, quota.bytes, quota.replicated, quota.lowered)
 
     async def prefix_quota(
         self, request: PrefixQuotaRequest, caller: Caller

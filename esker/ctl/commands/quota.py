@@ -78,12 +78,12 @@ def _resize(ctx: click.Context, size: str, reset: bool) -> None:
 @quota.command("set")
 @click.argument("prefix")
 @click.argument("size")
-@click.option("--keys", type=click.IntRange(1, 2**63 - 1), help="also limit the number of keys")
+@click.option("--keys", type=click.IntRange(0, 2**63 - 1), help="limit the number of keys; 0: none")
 def set_prefix(prefix: str, size: str, keys: int | None) -> None:
     """Limit the live data under a prefix: quota set /registry/events/ 500MB.
 
     Writes that would exceed the limit are rejected. Deletes, shrinking writes and all other keys
-    are unaffected. This replaces the prefix's earlier limits, if any.
+    are unaffected. Without --keys, the prefix keeps its limit on keys, if it has one.
     """
     max_bytes = parse_size(size)
     if not prefix:
@@ -93,7 +93,10 @@ def set_prefix(prefix: str, size: str, keys: int | None) -> None:
     if 0 < max_bytes < _UNITLESS_MIN and size.strip()[-1].isdigit():
         fail(f"{size!r} needs a unit, as in {max_bytes}MB or {max_bytes}B", BAD_ARGUMENTS)
     client, name = new_client(), os.fsencode(prefix)
-    request = PrefixQuotaRequest(QuotaAction.SET, name, max_bytes, keys or 0)
+    if keys is None:
+        earlier = _prefix_quotas(client, PrefixQuotaRequest()).prefixes
+        keys = next((each.max_keys for each in earlier if each.prefix == name), 0)
+    request = PrefixQuotaRequest(QuotaAction.SET, name, max_bytes, keys)
     response = _prefix_quotas(client, request)
     with TERMINAL.waiting(f"Counting the keys under {prefix}"):
         while any(each.prefix == name and each.counting for each in response.prefixes):
@@ -161,6 +164,8 @@ def _line(response: QuotaResponse) -> str:
     source = (
         "for all members" if response.replicated else "from this member's --quota-backend-bytes"
     )
+    if response.lowered:
+        source = "lowered to fit this member's `ulimit -v` or LimitAS="
     amount = "no quota" if size == NO_QUOTA_BYTES else f"{size} bytes ({human_bytes(size)})"
     return f"{amount}, {source}"
 

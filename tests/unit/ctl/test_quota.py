@@ -168,3 +168,18 @@ def test_a_rejected_put_is_explained(
     respond_with(monkeypatch, call)
     assert run(["put", "a", "b"]) == 1
     assert capsys.readouterr().err == f"Error: {text}\n{sentence}\n"
+
+
+@pytest.mark.parametrize(("flags", "keys"), [([], "5"), (["--keys=9"], "9"), (["--keys=0"], None)])
+def test_a_new_size_keeps_the_limit_on_keys(
+    flags: list[str], keys: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bodies = []
+
+    def call(_path: str, body: Mapping[str, Any], _endpoint: str) -> Any:
+        bodies.append(body)
+        return {"prefixes": [{"prefix": "YQ==", "max_bytes": "1000", "max_keys": "5"}]}
+
+    respond_with(monkeypatch, call)
+    assert run(["quota", "set", "a", "1MB", *flags]) == 0
+    assert bodies[-1].get("max_keys") == keys

@@ -463,6 +463,19 @@ def test_full_map_is_fatal_and_names_the_file(folder: Path) -> None:
     rig.close()
 
 
+def test_a_file_that_has_outgrown_the_map_still_takes_writes(folder: Path) -> None:
+    """Otherwise a member with a new `ulimit -v` could not apply its log, or a delete."""
+    rig = LmdbRig(folder)
+    put_entries(rig.backend, 1, 1, b"x" * (2 << 20))
+    rig.close()
+    rig = LmdbRig(folder, map_size=1 << 20)
+    put_entries(rig.backend, 2, 2, b"x" * (1 << 18))
+    rig.backend.close()
+    rig.open()
+    assert rig.backend.applied()[0] == 2
+    rig.close()
+
+
 def test_close_raises_write_errors(folder: Path) -> None:
     """A closing backend calls no callbacks, so the error must be raised."""
     rig = LmdbRig(folder, map_size=1 << 20)

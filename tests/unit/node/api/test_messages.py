@@ -97,7 +97,7 @@ HashKVResponse: header 1 ResponseHeader, hash 2 uint32, compact_revision 3 int64
 SnapshotResponse: remaining_bytes 2 uint64, blob 3 bytes, version 4 string
 
 QuotaRequest: action 1 QuotaAction, quota 2 int64
-QuotaResponse: header 1 ResponseHeader, quota 2 int64, replicated 3 bool
+QuotaResponse: header 1 ResponseHeader, quota 2 int64, replicated 3 bool, lowered 4 bool
 PrefixQuotaRequest: action 1 QuotaAction, prefix 2 bytes, max_bytes 3 int64, max_keys 4 int64
 PrefixUsage: prefix 1 bytes, max_bytes 2 int64, max_keys 3 int64, used_bytes 4 int64,
     used_keys 5 int64, counting 6 bool

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import resource
 from collections.abc import AsyncIterator, Callable
 
 import pytest
@@ -77,3 +78,17 @@ async def test_a_start_says_that_the_flag_has_no_effect(
     caplog.clear()
     Quota(4096, member.parts.replica.applier.quota)
     assert ["overrides --quota-backend-bytes" in line for line in caplog.messages] == [True]
+
+
+async def test_the_quota_is_lowered_to_what_the_address_space_allows(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (16 * GIB, 16 * GIB))
+    member = LoneMember()
+    await member.start()
+    assert await quota(member) == (GIB, False)
+    assert "ulimit -v" in caplog.text
+    assert await quota(member, action="SET", quota=str(MIB)) == (MIB, True)
+    _, response = await member.ask("/maintenance/quota", {"action": "SET", "quota": str(4 * GIB)})
+    assert (response["quota"], response["lowered"]) == (str(GIB), True)
+    await member.stop()
