@@ -21,12 +21,15 @@ import sys
 import sysconfig
 import tempfile
 import tomllib
+from base64 import urlsafe_b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import redirect_stdout
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
+from zipfile import ZipFile
 
-from setuptools import Extension
+from setuptools import Extension, build_meta
 from setuptools.build_meta import *  # noqa: F403 - the hooks that need no change
 from setuptools.command.build_ext import build_ext
 
@@ -45,6 +48,34 @@ def get_requires_for_build_wheel(config_settings: object = None) -> list[str]:
     project = tomllib.loads(Path("pyproject.toml").read_text())["project"]
     pins = {_package_name(pin): pin for pin in _read_list(Path("constraints.txt"))}
     return [pins[_package_name(each)] for each in ["mypy", *project["dependencies"]]]
+
+
+def build_editable(
+    wheel_directory: str, config_settings: Any = None, metadata_directory: str | None = None
+) -> str:
+    """Add a path entry for type checkers, which do not run setuptools' import hook.
+
+    It leads to a folder with only a link to `esker`. The repository itself would also make `node`
+    and `tests` importable, in place of a user's own packages.
+    """
+    name = build_meta.build_editable(wheel_directory, config_settings, metadata_directory)
+    folder = Path("build/editable").absolute()
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "esker").unlink(missing_ok=True)
+    (folder / "esker").symlink_to("../../esker")
+    _add_to_wheel(Path(wheel_directory, name), "esker.pth", os.fsencode(folder) + b"\n")
+    return name
+
+
+def _add_to_wheel(wheel: Path, name: str, content: bytes) -> None:
+    with ZipFile(wheel) as packed:
+        files = {each: packed.read(each) for each in packed.namelist()}
+    record = next(each for each in files if each.endswith(".dist-info/RECORD"))
+    digest = urlsafe_b64encode(sha256(content).digest()).rstrip(b"=").decode()
+    files[record] += f"{name},sha256={digest},{len(content)}\n".encode()
+    with ZipFile(wheel, "w") as packed:
+        for each, data in {name: content, **files}.items():
+            packed.writestr(each, data)
 
 
 def should_compile() -> bool:

@@ -119,6 +119,20 @@ def test_a_checkout_without_symlinks_does_not_build(tmp_path: Path) -> None:
     assert not list(source.rglob("*.whl"))
 
 
+@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
+def test_type_checkers_see_an_editable_install(tmp_path: Path) -> None:
+    copy_source(source := tmp_path / "source")
+    run(sys.executable, "-m", "venv", "--without-pip", "environment", cwd=tmp_path)
+    python = tmp_path / "environment/bin/python"
+    pip = sys.executable, "-m", "pip", "--python", python
+    run(*pip, "install", "--no-deps", "--editable", source, cwd=tmp_path)
+    program = "from esker.node.api.version import VERSION; reveal_type(VERSION)"
+    mypy = sys.executable, "-m", "mypy", "--python-executable", python
+    assert 'str"' in run(*mypy, "--command", program, cwd=tmp_path)
+    with pytest.raises(AssertionError, match="No module named 'node'"):
+        run(python, "-c", "import node", cwd=tmp_path)
+
+
 def test_example_project_works_in_an_environment_of_its_own(archives: Path, tmp_path: Path) -> None:
     """Also shows that the installed package is complete: the example starts members with it."""
     (wheel,) = archives.glob("*.whl")
