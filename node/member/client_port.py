@@ -134,7 +134,9 @@ class ClientPort:
                 calls,
                 monitoring,
                 routes=self.routes,
-                origins=OriginPolicy(config.cors, config.host_whitelist),
+                origins=OriginPolicy(
+                    config.cors, config.host_whitelist, config.advertise_client_urls
+                ),
                 grpc=self._grpc_rules(),
             ),
             Site(Connections(sys.maxsize, parts.budget, now, lambda: False), calls, monitoring),

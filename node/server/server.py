@@ -16,7 +16,6 @@ from esker.node.config.values import unix_path
 from esker.node.net.listeners import listen, merge_schemes
 from esker.node.net.tls_listener import TlsListener
 from esker.node.runtime.process import soft_limit
-from esker.node.server.http.origins import is_loopback
 from esker.node.server.site import Site
 from esker.node.server.sniffer import Sniffer
 from esker.raft.net.sockets import enable_keepalive
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("esker.member")
 
 RESERVED_FILES = 150
-"""File descriptors kept back from clients, for the WAL, the database and peer connections."""
+"""File descriptors kept back from clients, for the WAL, the database, peers and refusals."""
 
 SWEEP_SECONDS = 1.0
 
@@ -78,8 +77,6 @@ class HttpServer:
             places = " ".join(f"{host}:{port}" for host, port in addresses)
             log.info("listening for clients", extra={"url": url, "addresses": places})
             bound += addresses
-            if site.origins is not None and not all(is_loopback(host) for host, _ in addresses):
-                site.origins.loopback_only = False
             site.load_app()
         if self._sweeper is None:
             self._sweep()

@@ -20,15 +20,16 @@ _CORS_HEADERS = {
 class OriginPolicy:
     """The rules for the `Origin` and `Host` headers.
 
-    `loopback_only` is true until the member listens on an address that other machines can reach.
+    `own_urls` are those at which the member says that it can be reached.
     """
 
-    def __init__(self, origins: Collection[str], hosts: Collection[str]) -> None:
-        self.loopback_only = True
+    def __init__(
+        self, origins: Collection[str], hosts: Collection[str], own_urls: Collection[str] = ()
+    ) -> None:
         self._origins = frozenset(origin.lower().removesuffix("/") for origin in origins)
         self._hosts = frozenset(host.lower() for host in hosts)
-        # A reverse proxy on this machine forwards its public name, which the operator has listed.
-        listed = {_hostname(origin.partition("://")[2]) for origin in self._origins}
+        # A reverse proxy forwards its public name, which the operator has listed.
+        listed = {_hostname(url.partition("://")[2]) for url in (*self._origins, *own_urls)}
         self._configured_names = (self._hosts | listed) - {"", "*"}
 
     def rejection(self, origin: str | None, host: str, *, tls: bool) -> tuple[int, str] | None:
@@ -39,11 +40,11 @@ class OriginPolicy:
             return None
         if not self.trusts(origin, host, tls=tls):
             return 403, "origin not allowed: add it to --cors"
-        # In a DNS rebinding attack, evil.example resolves to 127.0.0.1. Origin and Host then match,
-        # and only the name gives the page away.
+        # In a DNS rebinding attack, evil.example resolves to this member. Origin and Host then
+        # match, and only the name gives the page away. With TLS, the browser rejects that name.
         name = _hostname(host)
-        if self.loopback_only and not is_loopback(name) and name not in self._configured_names:
-            return 403, "host not allowed: use localhost, or add this origin to --cors"
+        if not tls and _needs_dns(name) and name not in self._configured_names:
+            return 403, "host not allowed: use an IP address, or add this origin to --cors"
         return None
 
     def trusts(self, origin: str | None, host: str, *, tls: bool) -> bool:
@@ -67,12 +68,13 @@ class OriginPolicy:
         return {}
 
 
-def is_loopback(name: str) -> bool:
-    """Return whether a host name or IP address always refers to the local machine."""
+def _needs_dns(name: str) -> bool:
+    """Return whether somebody else's DNS server could decide which machine `name` refers to."""
     try:
-        return ipaddress.ip_address(name).is_loopback
+        ipaddress.ip_address(name)
     except ValueError:
-        return name == "localhost" or name.endswith(".localhost")
+        return name != "localhost" and not name.endswith(".localhost")
+    return False
 
 
 def _hostname(authority: str) -> str:

@@ -58,12 +58,12 @@ async def test_posts_and_websockets(
     await client.stop()
 
 
-async def test_a_member_on_the_network_accepts_any_name_for_itself() -> None:
-    port = LoneMember(cors=()).client_port
-    (address, _) = await port.start(["http://127.0.0.1:0", "http://0.0.0.0:0"])
+async def test_a_member_accepts_only_its_own_names() -> None:
+    port = LoneMember(cors=(), advertise_client_urls=("http://db.example:2379",)).client_port
+    (address,) = await port.start(["http://127.0.0.1:0"])
     async with aiohttp.ClientSession("http://{}:{}".format(*address)) as http:
-        for origin, status in (("http://db.example", 200), (EVIL, 403)):
-            headers = {"Origin": origin, "Host": "db.example"}
+        for host, status in (("db.example", 200), ("10.0.0.1:2379", 200), ("evil.example", 403)):
+            headers = {"Origin": f"http://{host}", "Host": host}
             async with http.post("/v3/kv/range", json={"key": "YQ=="}, headers=headers) as response:
                 assert response.status == status
     await port.stop(0.1)
@@ -75,3 +75,4 @@ def test_the_host_whitelist() -> None:
     assert policy.rejection(None, "other", tls=False) == (421, "host is not whitelisted")
     # As in etcd: with TLS, the server certificate already defeats DNS rebinding.
     assert policy.rejection(None, "other", tls=True) is None
+    assert policy.rejection("https://other", "other", tls=True) is None
