@@ -44,6 +44,7 @@ class Check(Enum):
     SEPARATE_CLUSTERS = "separate-clusters"
     QUORUM_LOST = "quorum-lost"
     MEMBER_DOWN = "member-down"
+    CONNECTION_LIMIT = "connection-limit"
     MEMBER_WAITING = "member-waiting"
     MEMBER_NOT_STARTED = "member-not-started"
     REPAIRING = "repairing"
@@ -106,6 +107,7 @@ def examine(
     problems = [
         *_separate(clusters),
         *_availability(now),
+        *_connection_limits(now),
         *_repairs(now),
         *_corruption(running),
         *_space(running, headrooms(before, now)),
@@ -129,6 +131,18 @@ def _separate(clusters: Sequence[Sequence[str]]) -> Iterator[Problem]:
             "If they should be one, compare their keys and choose the one to keep. Stop the other"
             " members, move their data directories away, and add them with `eskerctl member add`.",
             [endpoint for endpoints in clusters for endpoint in endpoints],
+        )
+
+
+def _connection_limits(members: Members) -> Iterator[Problem]:
+    if crowded := [member for member in members if member.is_at_connection_limit]:
+        yield Problem(
+            Check.CONNECTION_LIMIT,
+            Severity.WARNING,
+            f"{_count(crowded)} running, but refusing new clients ({_reasons(crowded)}).",
+            "Look for a client that leaks connections, for example with `ss -tn` on that machine."
+            " If the load is legitimate, restart one member at a time with a higher LimitNOFILE=.",
+            _endpoints(crowded),
         )
 
 
@@ -161,8 +175,8 @@ def _repairs(members: Members) -> Iterator[Problem]:
 
 def _availability(members: Members) -> Iterator[Problem]:
     voters = [member for member in members if not member.is_learner]
-    up, quorum = sum(not member.error for member in voters), len(voters) // 2 + 1
-    down = [member for member in members if member.error and not member.is_repairing]
+    up, quorum = sum(not member.is_silent for member in voters), len(voters) // 2 + 1
+    down = [member for member in members if member.is_silent and not member.is_repairing]
     # A member that has a leader proves that there is a quorum, whatever can be reached from here.
     if up < quorum and not any(member.leader for member in members):
         yield Problem(
@@ -381,7 +395,8 @@ def _history(members: Members) -> Iterator[Problem]:
         what = f"{revisions:,} revisions have accumulated since the last compaction."
         affected = _endpoints(member for _, member in hoarding)
         yield Problem(Check.HISTORY, Severity.WARNING, what, _compact(worst), affected)
-    elif off := [m for m in members if m.auto_compaction is False and not m.is_compacted]:
+    elif off := [member for member in members if member.auto_compaction is False]:
+        # A past compaction may have been a single one, as by `eskerctl space recover`.
         yield Problem(
             Check.COMPACTION_OFF,
             Severity.ADVICE,

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
+from esker.node.api.status import CONNECTION_LIMIT
 from esker.node.runtime.durations import human_duration
 from esker.node.runtime.quantile import Buckets
 from esker.node.runtime.sizes import human_bytes
@@ -72,6 +73,15 @@ class MemberFacts(NamedTuple):
     is_repairing: bool = False
     is_waiting: bool = False
     skipped: tuple[str, ...] = ()
+
+    @property
+    def is_at_connection_limit(self) -> bool:
+        """Whether it is running, but has refused our connection."""
+        return CONNECTION_LIMIT in self.error
+
+    @property
+    def is_silent(self) -> bool:
+        return bool(self.error) and not self.is_at_connection_limit
 
     @property
     def quota_usage(self) -> int:

@@ -41,6 +41,9 @@ _CODES = {
 CODE_NAMES = {code: name for code, (name, _) in _CODES.items()}
 HTTP_STATUS = {code: status for code, (_, status) in _CODES.items()}
 
+CONNECTION_LIMIT = "too many client connections"
+"""How `connection_limit` starts. It is sent before any RPC, so it has no code of its own."""
+
 REASONS = {
     200: "OK",
     301: "Moved Permanently",
@@ -298,3 +301,11 @@ def _text(error: BaseException) -> str:
     if isinstance(error, apply.ApplyError) and not text.startswith("etcdserver: "):
         return "etcdserver: " + text
     return text
+
+
+def connection_limit(limit: int) -> str:
+    """Return the reason that a member gives for refusing a connection."""
+    return (
+        f"{CONNECTION_LIMIT}: the member's limit on open files allows {limit};"
+        " raise `ulimit -Hn` or LimitNOFILE="
+    )

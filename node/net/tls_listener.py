@@ -33,6 +33,10 @@ log = logging.getLogger("esker.tls")
 HANDSHAKE_SECONDS = 5.0
 PENDING_MAX = 512
 """The maximum number of pending handshakes. Beyond it, the oldest is dropped."""
+PENDING_SPARE = 8
+"""This many handshakes do not count against the caller's connection limit, so that a client can be
+told that it is over that limit.
+"""
 BACKLOG = 1024
 ACCEPT_PAUSE_SECONDS = 0.1
 """The pause after a failed accept, which usually means that we are out of file descriptors."""
@@ -80,7 +84,7 @@ async def listen_tls(
 class TlsListener:
     """Like an asyncio.Server, it has `sockets` and `close()`.
 
-    - `full()`: whether the caller's connection limit is reached, counting `pending` too.
+    - `full()`: whether the caller's connection limit is reached, counting `charged` too.
     - `plaintext`: also accept connections without TLS.
     - `_pending`: the tasks of unfinished handshakes, oldest first.
     """
@@ -111,6 +115,11 @@ class TlsListener:
         """The number of unfinished handshakes."""
         return len(self._pending)
 
+    @property
+    def charged(self) -> int:
+        """How many of them count against the caller's connection limit."""
+        return max(0, len(self._pending) - PENDING_SPARE)
+
     def close(self) -> None:
         """Stop accepting, and drop unfinished handshakes. Established connections stay open."""
         for task in [*self._acceptors, *self._pending]:
@@ -129,25 +138,20 @@ class TlsListener:
                 continue
             connection.setblocking(False)
             host = str(address[0]) if address else "a Unix socket client"
-            if self._make_room():
-                task = self._loop.create_task(self._receive(connection, host))
-                self._pending[task] = None
-                task.add_done_callback(self._received)
-            else:
-                connection.close()
+            self._make_room()
+            task = self._loop.create_task(self._receive(connection, host))
+            self._pending[task] = None
+            task.add_done_callback(self._received)
             # sock_accept() does not yield while the backlog is non-empty, so without this we would
             # accept the whole backlog before starting the first handshake.
             await asyncio.sleep(0)
 
-    def _make_room(self) -> bool:
-        """Return whether a connection fits, dropping the oldest handshake if necessary."""
-        if self._full() or len(self._pending) >= PENDING_MAX:
-            if not self._pending:
-                return False
+    def _make_room(self) -> None:
+        """Drop the oldest handshake if another one would not fit."""
+        if (self.pending >= PENDING_SPARE and self._full()) or self.pending >= PENDING_MAX:
             oldest = next(iter(self._pending))
             del self._pending[oldest]
             oldest.cancel()
-        return True
 
     def _received(self, task: asyncio.Task[None]) -> None:
         self._pending.pop(task, None)

@@ -83,7 +83,7 @@ class Connections:
 
     - `open`: the connections that can receive requests. Each has a transport. Those still in their
       TLS handshake are counted by `listeners` instead.
-    - `limit`: the maximum number of both kinds together.
+    - `limit`: the maximum number of both kinds together, except for a few spare handshakes.
     - `now`: the time of the last sweep. It is precise enough for timeouts and free to read.
     - `stopping`: the member is shutting down, so each connection closes after its response.
     - `unproven`: the open connections, oldest first, except those that were found to be a user's.
@@ -107,7 +107,7 @@ class Connections:
 
         Otherwise, clients without a password could keep every user from logging in.
         """
-        handshakes = sum(each.pending for each in self.listeners)
+        handshakes = sum(each.charged for each in self.listeners)
         if len(self.open) + handshakes < self.limit:
             return True
         self._warnings.warn(
@@ -198,7 +198,7 @@ class ClientConnection(asyncio.Protocol):
         if self._is_stream:
             return
         if not self.connections.make_room():
-            self.abort()
+            self.refuse()
             return
         self.connections.open[self] = None
         self.connections.unproven[self] = None
@@ -288,6 +288,10 @@ class ClientConnection(asyncio.Protocol):
         """Close immediately."""
         if self.transport is not None:
             self.transport.abort()
+
+    def refuse(self) -> None:
+        """End a new connection for which there is no room."""
+        self.abort()
 
     def hand_over(self, successor: ClientConnection) -> None:
         """Make `successor` the transport's protocol."""

@@ -13,6 +13,7 @@ from esker.node.server.connections import Connections
 from esker.node.server.grpc.request import GrpcRules
 from esker.node.server.health import Health
 from esker.node.server.http.origins import OriginPolicy
+from esker.node.server.refusals import Refusals
 from esker.node.server.routes import Route
 from esker.raft.net.throttle import ThrottledWarnings
 
@@ -50,6 +51,7 @@ class Site:
         grpc: GrpcRules | None = None,
     ) -> None:
         self.connections = connections
+        self.refusals = Refusals()
         self.calls = calls
         self.monitoring = monitoring
         self.routes = routes or {}
@@ -79,6 +81,7 @@ class Site:
 
     async def stop(self, grace: float) -> None:
         """Close all connections, giving requests in progress `grace` seconds to finish."""
+        self.refusals.stop()
         await self.connections.stop(grace)
         self.new_http_protocol = None
         if self._loading is not None:

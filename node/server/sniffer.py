@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from esker.node.api.status import connection_limit
 from esker.node.server.connections import IDLE_SECONDS, READ_TIMEOUT_SECONDS, ClientConnection
 from esker.node.server.http.connection import HttpConnection
 from esker.node.server.site import Site
@@ -28,6 +29,11 @@ class Sniffer(ClientConnection):
         self._site = site
         self._user_of = user_of
         self._data = b""
+
+    def refuse(self) -> None:
+        transport, self.transport = self.transport, None
+        assert transport is not None
+        self._site.refusals.refuse(transport, connection_limit(self.connections.limit))
 
     def data_received(self, data: bytes) -> None:
         site, transport = self._site, self.transport

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 import grpc
 import pytest
 
+from esker.node.net.tls_listener import PENDING_SPARE
 from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError, b64
 from tests.cluster.grpc_client import GrpcClient
@@ -385,7 +386,7 @@ def test_pending_handshakes_count_as_clients(tmp_path: Path, authority: Authorit
             if number % 100 == 99:
                 with closing(member.connect()) as client:
                     client.put(b"key", b"%d" % number)
-        assert len(os.listdir(descriptors)) <= before + CONNECTIONS_MAX
+        assert len(os.listdir(descriptors)) <= before + CONNECTIONS_MAX + PENDING_SPARE
         for connection in crowd:
             connection.close()
         assert "cannot accept" not in member.log()

@@ -13,6 +13,7 @@ import yaml
 from esker.doctor import checks
 from esker.doctor.checks import Check, Problem, Severity
 from esker.doctor.facts import MemberFacts, PrefixLimit, headroom
+from esker.node.api.status import connection_limit
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS
 from esker.node.space.advice import FULL_SOON_SECONDS
 
@@ -65,9 +66,8 @@ def problems(**changed: Any) -> list[Problem]:
         {"fsyncs": {0.016: 9, 0.512: 10, inf: 10}},
         {"compact_revision": None, "hash": 0, "hash_revision": 0, **LONG_HISTORY},
         {"in_use": int(1.5 * GIB), "size": 2 * GIB, **BY_SPACE, **LONG_HISTORY},
-        {"auto_compaction": False},
     ],
-    ids=["healthy", "32 ms", "one slow fsync", "etcd learner", "well used", "a client compacts"],
+    ids=["healthy", "32 ms", "one slow fsync", "etcd learner", "well used"],
 )
 def test_harmless_states_are_not_reported(changed: dict[str, Any]) -> None:
     assert problems(**changed) == []
@@ -84,7 +84,7 @@ def test_harmless_states_are_not_reported(changed: dict[str, Any]) -> None:
         ({"applied": 1000}, "lag", WARNING, "4,000 entries behind"),
         ({"hash": 2}, "corruption", CRITICAL, "different data"),
         ({"version": "3.5.0"}, "mixed-versions", ADVICE, "3.5.0, 3.6.0"),
-        ({"auto_compaction": False, "compact_revision": 0}, "compaction-off", ADVICE, "1 of 3"),
+        ({"auto_compaction": False, "compact_revision": 4000}, "compaction-off", ADVICE, "1 of 3"),
         ({"certificates": {"cert-file": -3 * DAY}}, "certificate", CRITICAL, "expired 3 days ago"),
     ],
 )
@@ -94,6 +94,14 @@ def test_a_problem_of_one_member(
     (found,) = problems(**changed)
     assert (found.check.value, found.severity) == (check, severity)
     assert words in found.what + found.solution
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_member_at_its_connection_limit_is_not_down(count: int) -> None:
+    crowded = MemberFacts("a", error=f"the member closed the connection: {connection_limit(106)}")
+    (found,) = examine(*[crowded] * count, *three()[count:])
+    assert (found.check.value, found.members) == ("connection-limit", ["a"] * count)
+    assert "106" in found.what and "LimitNOFILE=" in found.solution
 
 
 def test_a_repair_in_progress_needs_no_operator() -> None:

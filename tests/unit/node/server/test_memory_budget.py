@@ -196,7 +196,7 @@ async def test_anonymous_clients_cannot_take_every_connection() -> None:
         users[-1].send(call(1, PUT_PATH, PUT, token=token))
         assert await users[-1].status() == (0, "")
         connections.check_invariants()
-    assert all(wire.transport.closed for wire in [*crowd, Wire(member)])
+    assert all(wire.transport.closed for wire in crowd) and not connections.make_room()
     assert not any(user.transport.closed for user in users)
 
 

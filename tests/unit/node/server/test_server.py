@@ -27,6 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from h2.connection import H2Connection
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -40,10 +41,13 @@ from esker.node.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
+from esker.node.api.status import connection_limit
 from esker.node.apply.responses import MembersResponse
 from esker.node.codec import protobuf
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, client_listener
+from esker.node.net.tls_listener import PENDING_SPARE
+from esker.node.server.refusals import REFUSALS_MAX
 from tests.examples import examples
 from tests.grpc_client import GrpcClient
 from tests.unit.node.histograms import observations
@@ -376,7 +380,16 @@ async def test_connections_are_bounded(client: Client) -> None:
     opened = [await asyncio.open_connection(*client.address) for _ in range(2)]
     opened[0][1].write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
     assert (await read_response(opened[0][0])).status == 200
-    assert await client.until_closed(get(b"a")) == b""
+    (refusal,) = await client.ask(get(b"a"))
+    assert (refusal.status, refusal.json()["message"]) == (503, f"esker: {connection_limit(2)}")
+    http2 = H2Connection()
+    http2.initiate_connection()
+    (goaway,) = http2.receive_data(await client.until_closed(http2.data_to_send()))
+    assert (goaway.last_stream_id, goaway.additional_data.decode()) == (0, connection_limit(2))
+    silent = [await asyncio.open_connection(*client.address) for _ in range(REFUSALS_MAX + 1)]
+    assert await silent[0][0].read() == b"" and not silent[1][0].at_eof()
+    for _, writer in silent:
+        writer.close()
     opened[0][1].close()
     opened[1][1].close()
     await until(lambda: not connections.open)
@@ -597,11 +610,12 @@ def test_pending_handshakes_count_toward_the_limit(
             reader, writer = await asyncio.open_connection(*address, **how)
             writer.write(get(b"a"))
             assert (await read_response(reader)).status == 200
-            assert len(connections.open) + connections.listeners[0].pending <= 3
+            assert len(connections.open) + connections.listeners[0].pending <= 3 + PENDING_SPARE
             active.append(writer)
-        with pytest.raises(OSError):
-            await asyncio.open_connection(*address, **how)
-        for writer in active:
+        reader, refused = await asyncio.open_connection(*address, **how)
+        refused.write(get(b"a"))
+        assert connection_limit(3).encode() in (await read_response(reader)).body
+        for writer in (*active, refused):
             writer.close()
         for connection in silent:
             connection.close()
