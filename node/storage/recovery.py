@@ -31,7 +31,7 @@ from esker.node.net.tls import peer_dialer
 from esker.node.storage.bootstrap import RESTORES, STAGING, Directories
 from esker.node.storage.damage import read_note, remove_note, write_note
 from esker.node.storage.etcd_files.convert import Advance
-from esker.node.storage.restore import SAFE_BUMP, RestoreError, restore_snapshot
+from esker.node.storage.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
 from esker.node.storage.truncation import digests
 from esker.raft.wal.disk import Disk
 
@@ -209,7 +209,7 @@ class StagedRestore:
             initial_cluster_token=config.initial_cluster_token,
             initial_advertise_peer_urls=",".join(urls),
             bump_revision=SAFE_BUMP,  # Clients keep running through such a restore.
-            seen_revision=seen_revision,
+            seen_revision=max(seen_revision, revision_by_clock()),
             requests=requests,
             advance=advance,
         )

@@ -793,7 +793,7 @@ def test_moving_from_etcd_by_replaying_the_tail(new_servers: NewServers, tmp_pat
     with new_backup(tmp_path, source) as backup:
         backup.wait_for(1)
         backup.wait_for(client.put(b"early", b"1"))
-        ok("backup", "restore", backup.destination, str(file), at="")
+        ok("backup", "restore", backup.destination, str(file), "--bump-revision=0", at="")
         restore_into(target, file)
         client.call("lease/grant", {"ID": 5, "TTL": 777})
         client.put(b"lock", b"mine", lease=5)
