@@ -183,10 +183,11 @@ class Channel:
         """Like `call`, without a fence. `check` may raise an Error to prevent an attempt."""
         data, is_write = self._encode(rpc, request), not is_read(rpc, request)
         retries = self._retries(is_write=is_write, idempotent=idempotent)
-        if is_write and starting_watches:
+        needs_leader = _needs_leader(rpc, request)
+        if is_write and needs_leader and starting_watches:
             await self._wait_for_watches()
 
-        async def send(link: Link, needs_leader: bool) -> Response:
+        async def send(link: Link) -> Response:
             check()
             response = await self._exchange(link, rpc, data, needs_leader=needs_leader)
             if needs_leader:
@@ -197,7 +198,7 @@ class Channel:
             endpoint = self._pool.choose(self.endpoints)
             try:
                 check()
-                return await self._attempt(endpoint, _needs_leader(rpc, request), send)
+                return await self._attempt(endpoint, send, needs_leader=needs_leader)
             except Error as error:
                 await retries.after(endpoint, error)
 
@@ -219,9 +220,9 @@ class Channel:
     async def _open(
         self, endpoint: str, rpc: Rpc[Request, Response], request: Request
     ) -> Call[Request, Response]:
-        data = self._encode(rpc, request)
+        data, needs_leader = self._encode(rpc, request), _needs_leader(rpc, request)
 
-        async def begin(link: Link, needs_leader: bool) -> Call[Request, Response]:
+        async def begin(link: Link) -> Call[Request, Response]:
             call = Call(rpc, link.start(rpc.grpc_path, needs_leader=needs_leader), self._pool)
             try:
                 await call._begin(data, self.settings.timeout)
@@ -230,10 +231,10 @@ class Channel:
                 raise
             return call
 
-        return await self._attempt(endpoint, _needs_leader(rpc, request), begin)
+        return await self._attempt(endpoint, begin, needs_leader=needs_leader)
 
     async def _attempt(
-        self, endpoint: str, needs_leader: bool, work: Callable[[Link, bool], Awaitable[Result]]
+        self, endpoint: str, work: Callable[[Link], Awaitable[Result]], *, needs_leader: bool
     ) -> Result:
         """Do `work` on a link, and tell the pool how that went. What needs a leader first finds out
         whether the history was replaced.
@@ -243,7 +244,7 @@ class Channel:
             if needs_leader and (history := self._history) not in link.verified:
                 await history.verify(partial(self._read, link))
                 link.verified.add(history)
-            result = await work(link, needs_leader)
+            result = await work(link)
         except Unavailable:
             self._pool.suspect(link)
             raise
