@@ -49,7 +49,7 @@ class Watch:
         self._wants_progress = self._is_closed = False
         self._history = channel._history
         self._epoch = self._history.epoch_of(request.start_revision - 1)
-        self._starting: asyncio.Task[Error | None] | None = None
+        self._starting: asyncio.Task[WatchResponse | Error | None] | None = None
         if not self._next_revision:
             self._starting = asyncio.get_running_loop().create_task(self._start())
             starting_watches[self._starting] = frozenset(channel.endpoints)
@@ -63,9 +63,8 @@ class Watch:
 
     async def __aenter__(self) -> Self:
         try:
-            await self._until_started()
-            if self._call is None:
-                await self._next_response()  # The first response confirms the watch.
+            if self._starting or self._call is None:
+                await self._receive()  # The first response confirms the watch.
         except BaseException:
             await self.aclose()
             raise
@@ -104,21 +103,12 @@ class Watch:
             self._starting.cancel()
         self._close_call()
 
-    async def _start(self) -> Error | None:
-        """The error is returned, because the watch may never be read."""
+    async def _start(self) -> WatchResponse | Error | None:
+        """An error is returned, because the watch may never be read."""
         try:
-            await self._next_response()
+            return await self._next_response()
         except Error as error:
             return error
-        return None
-
-    async def _until_started(self) -> None:
-        if (starting := self._starting) is not None:
-            if not starting.done():
-                await asyncio.wait([starting])  # Canceling a read must not cancel the start.
-            self._starting = None
-            if not starting.cancelled() and (error := starting.result()):
-                raise error
 
     async def _buffer_events(self) -> bool:
         """Wait until `_events` has one. Return False if the watch is closed first."""
@@ -130,8 +120,15 @@ class Watch:
         return True
 
     async def _receive(self) -> WatchResponse | None:
-        await self._until_started()
-        return await self._next_response()
+        if (starting := self._starting) is None:
+            return await self._next_response()
+        if not starting.done():
+            await asyncio.wait([starting])  # Canceling a read must not cancel the start.
+        self._starting = None
+        result = None if starting.cancelled() else starting.result()
+        if isinstance(result, Error):
+            raise result
+        return result or await self._next_response()
 
     async def _next_response(self) -> WatchResponse | None:
         """Return the next response, from a new stream if need be, or None once closed."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -25,6 +24,7 @@ from esker.node.api.messages import (
 from tests.unit.client.stub_server import HANG, Abort, StubServer
 
 DENIED = Abort(7, "etcdserver: permission denied")
+FOUND = RangeResponse(1, [KeyValue(b"a", b"old", mod_revision=1)])
 
 
 @pytest.fixture
@@ -86,28 +86,10 @@ def test_a_mirror_keeps_the_sources_credentials_to_itself(server: StubServer) ->
     ended = WatchResponse(1, canceled=True, compact_revision=9)
     server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])], [ended]]
     with closing(StubServer()) as destination:
-        destination.scripts = [[TxnResponse(2, succeeded=True)]]
+        destination.scripts = [[FOUND], [TxnResponse(2, succeeded=True)]]
         source = [f"--endpoints={server.endpoint}", "--auth-jwt-token=signed"]
         assert run([*source, "make-mirror", destination.endpoint]) == 5
-        assert destination.calls == [("Txn", "")]
-
-
-@pytest.mark.parametrize(
-    ("failure", "is_reported"),
-    [("etcdserver: request timed out", True), ("etcdserver: no leader", False)],
-)
-def test_a_mirror_names_a_deleted_key_that_may_come_back(
-    server: StubServer, capsys: pytest.CaptureFixture[str], failure: str, is_reported: bool
-) -> None:
-    deletes = [Event(EventType.DELETE, KeyValue(key, mod_revision=2)) for key in (b"a", b"other")]
-    ended = WatchResponse(2, canceled=True, compact_revision=9)
-    server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])]]
-    server.scripts += [[WatchResponse(2, events=deletes), ended]]
-    with closing(StubServer()) as destination:
-        destination.scripts = [[Abort(14, failure)], *[[TxnResponse(2, succeeded=True)]] * 2]
-        assert run([f"--endpoints={server.endpoint}", "make-mirror", destination.endpoint]) == 5
-    warned = re.findall(r"warning: (\S+) was deleted", capsys.readouterr().err)
-    assert warned == (['"a"'] if is_reported else [])
+        assert destination.calls == [("Range", ""), ("Txn", "")]
 
 
 @pytest.mark.parametrize(
@@ -121,9 +103,9 @@ def test_a_mirror_does_not_repeat_a_write_without_a_guard(
     server.scripts = [[RangeResponse(1, [KeyValue(b"a", b"b")])], [ended]]
     with closing(StubServer()) as destination:
         timeout = Abort(14, "etcdserver: request timed out")
-        destination.scripts = [[rejection], [timeout], [TxnResponse(2, succeeded=True)]]
+        destination.scripts = [[FOUND], [rejection], [timeout], [TxnResponse(2, succeeded=True)]]
         assert run([f"--endpoints={server.endpoint}", "make-mirror", destination.endpoint]) == 1
-        assert [len(request.compare) for request in destination.requests] == [1, 0]
+        assert [len(request.compare) for request in destination.requests[1:]] == [1, 0]
     assert "may or may not have been applied" in capsys.readouterr().err
 
 

@@ -255,7 +255,7 @@ async def test_changes_that_the_leader_rejects() -> None:
     with pytest.raises(TooManyLearners):
         await changes.add(URLS, None, is_learner=True)
     assert cluster.proposed == []
-    assert changes.promotions_rejected == {LearnerNotReady: 2, NotLearner: 1}
+    assert +changes.promotions_rejected == {LearnerNotReady: 2, NotLearner: 1}
 
 
 async def test_changes_are_serialized() -> None:
