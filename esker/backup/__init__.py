@@ -21,6 +21,7 @@ last state before every gap, since nobody saw what happened in it.
     shipper       watches the cluster and writes change files
     keeper        takes snapshots, notices lost files, and deletes what has expired
     continuity    whether a cluster follows from a generation that has ended
+    live_keys     sorts more keys than fit in memory
     catalog       what can be restored, judging by the names
     rebuild       turns a snapshot and changes into a new snapshot
     verification  restores and compares

@@ -16,19 +16,21 @@ from __future__ import annotations
 
 import hashlib
 import shlex
+import struct
+import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from esker.backup.catalog import Catalog, Point, latest_restorable
 from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import epoch_of
+from esker.backup.live_keys import LiveKeys, side_by_side, summarize
 from esker.backup.rebuild import open_history, snapshot_changes
 from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, Compacted, Error, KeyValue
 from esker.client.codec import decode
 from esker.client.probes import read_gauge
-from esker.mvcc.revision import is_tombstone
 from esker.node.storage.restore import SAFE_BUMP
 from esker.objects.quoting import quoted
 
@@ -40,8 +42,7 @@ LOST_SHARE_ALONE = 0.75
 START_TIME_ERROR_SECONDS = 1.0
 """A process derives its start time from the boot time, which is rounded down."""
 
-Digests = dict[bytes, bytes]
-"""A digest of each live key's value, revisions, version and lease."""
+_VERSION = struct.Struct("4q")
 
 
 class _Version(NamedTuple):
@@ -61,9 +62,6 @@ class _Version(NamedTuple):
         return (pair.mod_revision, pair.version) == (self.modified, self.number)
 
 
-_Known = dict[bytes, _Version]
-
-
 def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: bool) -> str:
     """Return why the cluster may not follow from the catalog's generations, or an empty string.
 
@@ -73,45 +71,50 @@ def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: b
     point = latest_restorable(catalog.generations)
     if point is None:
         return ""
-    try:
-        known = _read_backup(catalog, point)
-    except DestinationError:
-        raise
-    except (BackupError, OSError) as error:
-        return f"it cannot be compared with the backup ({error})"
-    try:
-        return _compare(known, point, member, point.revision, restarted=restarted)
-    except Compacted:
-        return _compare(known, point, member, 0, restarted=restarted)
+    with tempfile.TemporaryFile() as spool:
+        try:
+            with open_history(catalog, point) as history:
+                known = LiveKeys(spool, summarize(history.rows(), _pack_version))
+        except DestinationError:
+            raise
+        except (BackupError, OSError) as error:
+            return f"it cannot be compared with the backup ({error})"
+        try:
+            return _compare(known, point, member, point.revision, restarted=restarted)
+        except Compacted:
+            return _compare(known, point, member, 0, restarted=restarted)
 
 
-def compare_with_snapshot(catalog: Catalog, point: Point, snapshot: BboltFile) -> set[bytes]:
-    """Return the keys in which `point` differs from a snapshot at the same revision.
+def compare_with_snapshot(catalog: Catalog, point: Point, snapshot: BboltFile) -> str:
+    """Return how `point` differs from a snapshot at the same revision, or an empty string.
 
     Raises BackupError, DamagedFile and OSError.
     """
-    with open_history(catalog, point) as history:
-        replayed = live_digests(history.rows())
-    return different_keys(replayed, live_digests(snapshot_changes(snapshot)))
+    with tempfile.TemporaryFile() as spool:
+        with open_history(catalog, point) as history:
+            replayed = live_digests(spool, history.rows())
+        actual = live_digests(spool, snapshot_changes(snapshot))
+        return describe_difference(replayed, actual, "the backup")
 
 
-def live_digests(rows: Iterable[tuple[bytes, bytes, bytes]]) -> Digests:
-    """`rows` are (row key, key, message) in revision order."""
-    found: Digests = {}
-    for position, key, message in rows:
-        if is_tombstone(position):
-            found.pop(key, None)
-        else:
-            found[key] = digest(message)
-    return found
+def live_digests(spool: IO[bytes], rows: Iterable[tuple[bytes, bytes, bytes]]) -> LiveKeys:
+    """Return a digest of each live key's value, revisions, version and lease.
+
+    `rows` are (row key, key, message) in revision order.
+    """
+    return LiveKeys(spool, summarize(rows, digest))
 
 
 def digest(message: bytes) -> bytes:
     return hashlib.sha256(message).digest()[:12]
 
 
-def different_keys(one: Digests, other: Digests) -> set[bytes]:
-    return {key for key, _ in one.items() ^ other.items()}
+def describe_difference(one: LiveKeys, other: LiveKeys, reference: str) -> str:
+    """Return an empty string if there is none."""
+    keys = (key for key, left, right in side_by_side(one, other) if left != right)
+    if (first := next(keys, None)) is None:
+        return ""
+    return f"{1 + sum(1 for _ in keys)} keys differ from {reference}, such as {quoted(first)}"
 
 
 def may_have_restarted(client: BlockingClient, since: float) -> bool:
@@ -124,54 +127,47 @@ def may_have_restarted(client: BlockingClient, since: float) -> bool:
     return True
 
 
-def _read_backup(catalog: Catalog, point: Point) -> _Known:
-    known: _Known = {}
-    with open_history(catalog, point) as history:
-        for position, key, message in history.rows():
-            if is_tombstone(position):
-                known.pop(key, None)
-            else:
-                pair = decode(KeyValue, message)
-                known[key] = _Version(
-                    pair.create_revision, pair.mod_revision, pair.version, pair.lease
-                )
-    return known
+def _pack_version(message: bytes) -> bytes:
+    pair = decode(KeyValue, message)
+    return _VERSION.pack(pair.create_revision, pair.mod_revision, pair.version, pair.lease)
 
 
 def _compare(
-    known: _Known, point: Point, member: BlockingClient, revision: int, *, restarted: bool
+    known: LiveKeys, point: Point, member: BlockingClient, revision: int, *, restarted: bool
 ) -> str:
     """Compare the backup at `point` with the cluster at `revision`, or now if that is 0."""
     pairs = member.range("", prefix=True, keys_only=True, revision=revision)
-    missing = dict(known)
-    count = 0
+    versions = ((key, _Version(*_VERSION.unpack(packed))) for key, packed in known)
+    before = after = 0  # The numbers of keys without a lease.
+    has_survivor = False
     confirmed = 0  # The cluster has shared the backup's history up to this revision.
-    for pair in pairs:
+    last_missing = 0, b""  # The revision and name of the newest missing key without a lease.
+    for key, version, pair in side_by_side(versions, ((pair.key, pair) for pair in pairs)):
+        if version and not version.lease:
+            before += 1
         # The backup's lease decides, so that a key counts on both sides or on neither. Besides,
         # etcd 3.7 omits the lease from a list of keys (etcd issue 22209).
-        if not known.get(pair.key, pair).lease:
-            count += 1
-        if pair.create_revision > point.revision:
-            continue
-        version = missing.pop(pair.key, None)
-        if version is None or not version.leads_to(pair, point.revision):
-            return f"its key {quoted(pair.key)} contradicts revision {point.revision} of the backup"
-        if pair.mod_revision == version.modified:
-            confirmed = max(confirmed, version.modified)
-    if revision and missing:
-        return f"at revision {revision}, it lacks the backup's key {quoted(min(missing))}"
+        if pair and not (version or pair).lease:
+            after += 1
+        if pair and pair.create_revision <= point.revision:
+            if version is None or not version.leads_to(pair, point.revision):
+                return f"its key {quoted(key)} contradicts revision {point.revision} of the backup"
+            has_survivor = True
+            if pair.mod_revision == version.modified:
+                confirmed = max(confirmed, version.modified)
+        elif version and revision:
+            return f"at revision {revision}, it lacks the backup's key {quoted(key)}"
+        elif version and not version.lease:
+            last_missing = max(last_missing, (version.modified, key))
     if pairs.revision >= point.revision + SAFE_BUMP:
         return "its revision has been bumped"
-    before = sum(1 for version in known.values() if not version.lease)
-    if before and len(missing) == len(known):
+    if before and not has_survivor:
         return "it has none of the keys in the backup"
-    if before - count > min(max(LOST_SHARE * before, LOST_KEYS), LOST_SHARE_ALONE * before):
-        return f"it has shrunk by {before - count} keys, of the backup's {before} without a lease"
-    lost = [key for key, each in missing.items() if each.modified > confirmed and not each.lease]
-    if lost and restarted:
-        return (
-            f"it may have restarted, and lacks the last keys written, such as {quoted(min(lost))}"
-        )
+    if before - after > min(max(LOST_SHARE * before, LOST_KEYS), LOST_SHARE_ALONE * before):
+        return f"it has shrunk by {before - after} keys, of the backup's {before} without a lease"
+    modified, key = last_missing
+    if modified > confirmed and restarted:
+        return f"it may have restarted, and lacks the last keys written, such as {quoted(key)}"
     return ""
 
 

@@ -32,7 +32,6 @@ from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.client import BlockingClient, Error, rpcs
-from esker.objects.quoting import quoted
 from esker.snapshots.download import PROBE_SECONDS, choose_endpoint, download_to
 from esker.snapshots.errors import SnapshotError
 
@@ -200,14 +199,14 @@ class Keeper:
             return
         catalog = Catalog(self._destination, [generation], [generation])
         try:
-            keys = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
+            difference = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
         except (BackupError, OSError) as error:
             self._failed_comparisons += 1
             if self._failed_comparisons < COMPARISON_ATTEMPTS:
                 raise
             doubt = f"cannot be compared with the backup ({error})"
         else:
-            doubt = _describe_difference(keys) if keys else ""
+            doubt = difference and f"does not follow: {difference}"
         self._failed_comparisons = 0
         if doubt:
             reason = f"the snapshot at revision {revision} {doubt}"
@@ -223,10 +222,6 @@ class Keeper:
         )
         is_same_cluster = chosen.header.cluster_id == watched.header.cluster_id
         return endpoint if is_same_cluster and chosen.leader == watched.leader else source.endpoint
-
-
-def _describe_difference(keys: set[bytes]) -> str:
-    return f"differs from the backup in {len(keys)} keys, such as {quoted(min(keys))}"
 
 
 def _is_complete(generation: Generation, base: File | None, revision: int) -> bool:

@@ -29,6 +29,7 @@ from esker.backup.files import (
     fetch_snapshot,
     unpack_changes,
 )
+from esker.backup.live_keys import LiveKeys
 from esker.backup.moments import show_time
 from esker.bbolt.layout import Row
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
@@ -214,10 +215,6 @@ class History:
         yield from snapshot_changes(self._snapshot)
         yield from self.tail.rows()
 
-    def keys(self) -> list[bytes]:
-        """Return the keys that exist at the end, sorted."""
-        return sorted(self._live_rows(self.tail.revision))
-
     def members(self) -> list[EtcdMember]:
         """Return the members at the time of the snapshot that had started by then."""
         try:
@@ -227,18 +224,21 @@ class History:
             raise DamagedFile(f"a member cannot be decoded: {error}") from error
         return sorted((each for each in found if each.name), key=lambda each: each.name)
 
-    def _live_rows(self, revision: int) -> dict[bytes, bytes]:
-        """Return the row key of every key that exists at `revision`."""
-        live: dict[bytes, bytes] = {}
-        end = row_key(revision + 1, 0)
-        for position, key, _ in self.rows():
-            if position >= end:
-                break
-            if is_tombstone(position):
-                live.pop(key, None)
-            else:
-                live[key] = position
-        return live
+    def _live_rows(self, revision: int) -> bytearray:
+        """Return a flag for each of the rows up to `revision`: whether it is current then."""
+        flags, end = bytearray(), row_key(revision + 1, 0)
+
+        def numbered() -> Iterator[tuple[bytes, bytes | None]]:
+            for position, key, _ in self.rows():
+                if position >= end:
+                    break
+                yield key, None if is_tombstone(position) else len(flags).to_bytes(5)
+                flags.append(False)
+
+        with tempfile.TemporaryFile() as spool:
+            for _, number in LiveKeys(spool, numbered()):
+                flags[int.from_bytes(number)] = True
+        return flags
 
     def write(
         self, file: BinaryIO, compacted: int, buckets: dict[bytes, list[Row]], reporter: Reporter
@@ -269,12 +269,12 @@ class History:
     def _uncompacted(self, compacted: int, reporter: Reporter) -> Iterator[Row]:
         live = self._live_rows(compacted)
         # A watch may start at the compaction revision, so that revision keeps its deletes.
-        start, shown = row_key(compacted, 0), 0
+        start = row_key(compacted, 0)
         with reporter.counting("write revisions") as progress:
-            for position, key, message in self.rows():
-                if position >= start or live.get(key) == position:
+            for number, (position, _, message) in enumerate(self.rows()):
+                if position >= start or live[number]:
                     yield position, message
-                if (shown := shown + 1) % 4096 == 0:
+                if number % 4096 == 4095:
                     progress.reach(decode_row_key(position).main, self.tail.revision)
 
 

@@ -11,7 +11,7 @@ import os
 import tempfile
 import time
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from esker.backup.auth import METRIC_ADVICE, ROOT_ADVICE, AuthReader
 from esker.backup.catalog import (
@@ -23,11 +23,10 @@ from esker.backup.catalog import (
     latest_restorable,
 )
 from esker.backup.continuity import (
-    Digests,
     advise_deletion,
+    describe_difference,
     describe_epochs,
     describe_gap_after,
-    different_keys,
     digest,
     live_digests,
 )
@@ -41,6 +40,7 @@ from esker.backup.files import (
     fetch_snapshot,
     unpack_changes,
 )
+from esker.backup.live_keys import LiveKeys
 from esker.backup.moments import show_time
 from esker.backup.rebuild import (
     Restored,
@@ -60,7 +60,6 @@ from esker.node.codec.protobuf import writer
 from esker.node.storage.bootstrap import Directories
 from esker.node.storage.restore import GENERATION, RestoreError, restore_snapshot
 from esker.node.storage.verification import verify_member
-from esker.objects.quoting import quoted
 from esker.reporter import Reporter
 
 OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"
@@ -79,7 +78,7 @@ class Verdict(NamedTuple):
 class _Present(NamedTuple):
     """The cluster's keys at the end of the backup, or else a verdict, and its users and roles."""
 
-    keys: Digests | Verdict
+    keys: LiveKeys | Verdict
     auth: Auth | None = None
 
 
@@ -92,15 +91,16 @@ def verify(
     required and cannot be read, they must be recent.
     """
     present = _Present(Verdict("cluster", SKIPPED, "--generation checks only the files"))
-    if client is not None:
-        try:
-            # Read the cluster first, before it compacts that revision.
-            catalog, present = _read_present(catalog, client)
-        except Error as error:
-            hint = ". Log in with --user" if isinstance(error, LoginRequired) else ""
-            failed = Verdict("cluster", FAILED, error.message + hint)
-            present = _Present(failed if cluster_required else _by_age(catalog, error))
-    verdicts = list(_check(catalog, present, reporter))
+    with tempfile.TemporaryFile() as spool:
+        if client is not None:
+            try:
+                # Read the cluster first, before it compacts that revision.
+                catalog, present = _read_present(catalog, client, spool)
+            except Error as error:
+                hint = ". Log in with --user" if isinstance(error, LoginRequired) else ""
+                failed = Verdict("cluster", FAILED, error.message + hint)
+                present = _Present(failed if cluster_required else _by_age(catalog, error))
+        verdicts = list(_check(catalog, present, spool, reporter))
     # Unless the newest generation is a good backup of the running cluster, keep the others.
     may_delete = present.auth is not None and all(each.result != FAILED for each in verdicts)
     yield from _check_history(catalog, may_delete=may_delete)
@@ -122,7 +122,9 @@ def _check_history(catalog: Catalog, *, may_delete: bool) -> Iterator[Verdict]:
             yield Verdict("history", WARNING, describe_gap_after(url, point, may_delete=may_delete))
 
 
-def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[Verdict]:
+def _check(
+    catalog: Catalog, present: _Present, spool: IO[bytes], reporter: Reporter
+) -> Iterator[Verdict]:
     latest = latest_point(catalog.generations)
     usable, verdicts = _check_files(catalog, reporter)
     yield from verdicts
@@ -137,8 +139,8 @@ def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[
     if not is_latest and not latest.generation.snapshots:
         yield Verdict("files", FAILED, f"{latest.generation.name} has no snapshot yet")
     try:
-        restored, result = _restore(catalog, point, reporter)
-        detail = f"the latest restorable point, {point}, has {len(restored)} keys"
+        restored, result = _restore(catalog, point, spool, reporter)
+        detail = f"the latest restorable point, {point}, has {_count(restored)} keys"
         yield Verdict("restore", OK if is_latest else FAILED, detail)
         if (confirmed := last_confirmed(catalog, point)).revision < point.revision:
             why = describe_unconfirmed(confirmed, point)
@@ -160,12 +162,14 @@ def _check(catalog: Catalog, present: _Present, reporter: Reporter) -> Iterator[
         elif is_latest:
             reference = f"the cluster at revision {point.revision}"
             yield _compare("cluster", restored, present.keys, reference)
-        yield _replay_to_snapshot(catalog, point.generation, reporter)
+        yield _replay_to_snapshot(catalog, point.generation, spool, reporter)
     except (BackupError, RestoreError) as error:
         yield Verdict("restore", FAILED, str(error))
 
 
-def _read_present(catalog: Catalog, client: BlockingClient) -> tuple[Catalog, _Present]:
+def _read_present(
+    catalog: Catalog, client: BlockingClient, spool: IO[bytes]
+) -> tuple[Catalog, _Present]:
     """Wait until the backup has the cluster's current revision, and read the cluster at the end of
     the backup. Return the new listing too. Raises Error if it is unreachable or another cluster.
     """
@@ -182,7 +186,7 @@ def _read_present(catalog: Catalog, client: BlockingClient) -> tuple[Catalog, _P
             problem = f"so it has gone backwards: the backup has {latest}"
         else:
             try:
-                return catalog, _Present(_read_keys(client, latest.revision), auth)
+                return catalog, _Present(_read_keys(client, latest.revision, spool), auth)
             except Compacted:
                 continue
         verdict = Verdict("cluster", FAILED, f"it is at revision {header.revision}, {problem}")
@@ -211,10 +215,10 @@ def _wait_for(catalog: Catalog, header: ResponseHeader, auth: Auth) -> Catalog:
         catalog = Catalog.read(catalog.destination.url)
 
 
-def _read_keys(client: BlockingClient, revision: int) -> Digests:
+def _read_keys(client: BlockingClient, revision: int, spool: IO[bytes]) -> LiveKeys:
     encode = writer(KeyValue)
     pairs = client.range("", prefix=True, revision=revision)
-    return {pair.key: digest(encode(pair)) for pair in pairs}
+    return LiveKeys(spool, ((pair.key, digest(encode(pair))) for pair in pairs))
 
 
 def _by_age(catalog: Catalog, error: Error) -> Verdict:
@@ -299,7 +303,9 @@ def _missing(catalog: Catalog, generation: Generation, named: set[str]) -> Itera
         reached = max(reached, file.last)
 
 
-def _restore(catalog: Catalog, point: Point, reporter: Reporter) -> tuple[Digests, Restored]:
+def _restore(
+    catalog: Catalog, point: Point, spool: IO[bytes], reporter: Reporter
+) -> tuple[LiveKeys, Restored]:
     """Create a member's data directory as an operator would, check it, and read its keys."""
     with tempfile.TemporaryDirectory() as directory:
         path, data_dir = os.path.join(directory, "snapshot.db"), os.path.join(directory, "data")
@@ -319,14 +325,17 @@ def _restore(catalog: Catalog, point: Point, reporter: Reporter) -> tuple[Digest
             if not verdict.intact:
                 raise BackupError(f"a member would not start on {point}: {verdict.detail}")
         with read_file(os.path.join(directories.backend, GENERATION, "data.mdb")) as database:
-            keys = live_digests(
+            rows = (
                 (position, decode_event(position, row).kv.key, message_of(position, row))
                 for position, row in database.rows(KEY)
             )
+            keys = live_digests(spool, rows)
     return keys, result
 
 
-def _replay_to_snapshot(catalog: Catalog, generation: Generation, reporter: Reporter) -> Verdict:
+def _replay_to_snapshot(
+    catalog: Catalog, generation: Generation, spool: IO[bytes], reporter: Reporter
+) -> Verdict:
     newest = generation.snapshots[-1]
     earlier = generation.without([f.name for f in generation.snapshots if f.last == newest.last])
     if earlier.plan(newest.last) is None:
@@ -334,14 +343,15 @@ def _replay_to_snapshot(catalog: Catalog, generation: Generation, reporter: Repo
     sides = []
     for source in (earlier, generation):
         with open_history(catalog, Point(source, newest.last), reporter) as history:
-            sides.append(live_digests(history.rows()))
+            sides.append(live_digests(spool, history.rows()))
     return _compare("replay", sides[0], sides[1], f"the snapshot at revision {newest.last}")
 
 
-def _compare(part: str, restored: Digests, expected: Digests, reference: str) -> Verdict:
-    if restored == expected:
-        return Verdict(part, OK, f"all {len(expected)} keys equal {reference}")
-    keys = different_keys(restored, expected)
-    return Verdict(
-        part, FAILED, f"{len(keys)} keys differ from {reference}, such as {quoted(min(keys))}"
-    )
+def _compare(part: str, restored: LiveKeys, expected: LiveKeys, reference: str) -> Verdict:
+    if difference := describe_difference(restored, expected, reference):
+        return Verdict(part, FAILED, difference)
+    return Verdict(part, OK, f"all {_count(expected)} keys equal {reference}")
+
+
+def _count(keys: LiveKeys) -> int:
+    return sum(1 for _ in keys)

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import heapq
 import logging
 import os
 import shlex
 import signal
 import socket
+import tempfile
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from functools import partial
+from itertools import islice
 from typing import NoReturn
 from urllib.parse import urlsplit
 
@@ -32,6 +35,7 @@ from esker.backup.destination import open_destination
 from esker.backup.errors import BackupError
 from esker.backup.files import delete_files
 from esker.backup.keeper import Keeper
+from esker.backup.live_keys import LiveKeys, side_by_side, summarize
 from esker.backup.moments import Moment, show_time
 from esker.backup.rebuild import (
     UNKNOWN_TTL_SECONDS,
@@ -421,32 +425,46 @@ def _command_for(point: Point) -> str:
 
 def _describe(catalog: Catalog, points: Sequence[Point]) -> Iterator[str]:
     """Say what each point holds, and what the others lack. This downloads them all."""
-    found = [_keys_at(catalog, point) for point in points]
-    holders = Counter(key for keys in found if isinstance(keys, list) for key in keys)
-    for point, keys in zip(points, found, strict=True):
-        if not isinstance(keys, list):
-            yield f"{point.generation.name}: its keys are unknown: {keys}"
-            continue
-        text = f"{point.generation.name}: {_count(keys)} at {point}"
-        own = [key for key in keys if holders[key] == 1]
-        if 0 < len(own) < len(keys):
-            text += f"; only here: {_count(own)}"
-        if shown := own or keys:
-            samples = shown[:: max(1, len(shown) // SAMPLES)][:SAMPLES]
-            text += f", such as {', '.join(map(quoted, samples))}"
-        yield text
+    with ExitStack() as stack:
+        found = [_keys_at(catalog, point, stack) for point in points]
+        readable = [keys for keys in found if isinstance(keys, LiveKeys)]
+        for point, keys in zip(points, found, strict=True):
+            if isinstance(keys, LiveKeys):
+                others = [each for each in readable if each is not keys]
+                yield f"{point.generation.name}: {_describe_keys(point, keys, others)}"
+            else:
+                yield f"{point.generation.name}: its keys are unknown: {keys}"
 
 
-def _keys_at(catalog: Catalog, point: Point) -> list[bytes] | Exception:
+def _describe_keys(point: Point, keys: LiveKeys, others: Sequence[LiveKeys]) -> str:
+    def only_here() -> Iterator[bytes]:
+        joined = side_by_side(keys, heapq.merge(*others))
+        return (key for key, _, elsewhere in joined if elsewhere is None)
+
+    total, own = sum(1 for _ in keys), sum(1 for _ in only_here())
+    text = f"{_count(total)} at {point}"
+    if 0 < own < total:
+        text += f"; only here: {_count(own)}"
+    if total:
+        shown = only_here() if own else (key for key, _ in keys)
+        step = max(1, (own or total) // SAMPLES)
+        text += f", such as {', '.join(map(quoted, islice(shown, 0, step * SAMPLES, step)))}"
+    return text
+
+
+def _keys_at(catalog: Catalog, point: Point, stack: ExitStack) -> LiveKeys | Exception:
     try:
-        with open_history(catalog, point, TERMINAL) as history:
-            return history.keys()
+        with ExitStack() as files, open_history(catalog, point, TERMINAL) as history:
+            spool = files.enter_context(tempfile.TemporaryFile())
+            keys = LiveKeys(spool, summarize(history.rows(), lambda _: b""))
+            stack.push(files.pop_all())
+            return keys
     except (BackupError, OSError) as error:
         return error
 
 
-def _count(keys: Sequence[bytes]) -> str:
-    return "1 key" if len(keys) == 1 else f"{len(keys)} keys"
+def _count(keys: int) -> str:
+    return "1 key" if keys == 1 else f"{keys} keys"
 
 
 def _next_steps(path: str, result: Restored, *, is_bumped: bool) -> Iterator[str]:
