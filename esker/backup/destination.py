@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Protocol
 
 from esker.backup.errors import BackupError, BadBackupFile, DestinationError
 from esker.mvcc.lmdb.generations import sync_path
+
+_CHUNK_BYTES = 1 << 20
+_PART_SUFFIX = ".esker-backup-part"
+"""Tells our files in the folder `unfinished` from those of other programs."""
 
 
 class Destination(Protocol):
@@ -28,10 +33,12 @@ class Destination(Protocol):
         """
 
     def folders(self) -> list[str]:
-        """Return the top-level folders."""
+        """Return the top-level folders, and any links that may lead to one."""
 
     def read(self, name: str, target: IO[bytes]) -> None:
-        """Copy a file to `target`. Raises BadBackupFile if it does not exist."""
+        """Copy a file to `target`, which is empty. Raises BadBackupFile if it does not exist, and
+        OSError if `target` fails.
+        """
 
     def write(self, name: str, source: IO[bytes]) -> None:
         """Store the rest of `source` durably, so that only the owner can read it. The file
@@ -41,8 +48,11 @@ class Destination(Protocol):
     def delete(self, names: Sequence[str]) -> None:
         """Delete up to 1,000 files, ignoring those that are already gone."""
 
-    def delete_abandoned(self, before: float) -> None:
-        """Delete the remains of writes that stopped before a time (Unix seconds)."""
+    def delete_abandoned(self, before: float, is_ours: Callable[[str], object]) -> None:
+        """Delete the remains of a backup's writes that stopped before a time (Unix seconds).
+
+        `is_ours` tells the name of a backup's file from those that other programs write.
+        """
 
 
 def open_destination(url: str) -> Destination:
@@ -72,19 +82,25 @@ class Directory:
     def names(self, folder: str = "", after: str = "") -> Iterator[str]:
         for entry in self._entries(self._root / folder):
             name = f"{folder}/{entry.name}" if folder else entry.name
-            if entry.is_dir():
+            if entry.is_dir(follow_symlinks=False):
                 yield from self.names(name, after)
             elif name > after:
                 yield name
 
     def folders(self) -> list[str]:
-        return [entry.name for entry in self._entries(self._root) if entry.is_dir()]
+        # Following another program's link could fail or hang.
+        entries = self._entries(self._root)
+        return [entry.name for entry in entries if not entry.is_file(follow_symlinks=False)]
 
     def read(self, name: str, target: IO[bytes]) -> None:
+        target.writelines(self._chunks(name))
+
+    def _chunks(self, name: str) -> Iterator[bytes]:
         with self._errors("read from"):
             try:
                 with open(self._root / name, "rb") as file:
-                    shutil.copyfileobj(file, target)
+                    while chunk := file.read(_CHUNK_BYTES):
+                        yield chunk
             except FileNotFoundError as error:
                 raise BadBackupFile(name, "is missing") from error
 
@@ -92,7 +108,7 @@ class Directory:
         path = self._root / name
         with self._errors("write to"):
             _make_folder(self._unfinished)
-            descriptor, part = tempfile.mkstemp(dir=self._unfinished)
+            descriptor, part = tempfile.mkstemp(suffix=_PART_SUFFIX, dir=self._unfinished)
             try:
                 with open(descriptor, "wb") as file:
                     shutil.copyfileobj(source, file)
@@ -103,7 +119,7 @@ class Directory:
             except BaseException:
                 Path(part).unlink(missing_ok=True)
                 raise
-            sync_path(str(path.parent))
+            _sync_folder(path.parent)
 
     def delete(self, names: Sequence[str]) -> None:
         with self._errors("delete from"):
@@ -113,10 +129,10 @@ class Directory:
             with suppress(OSError):  # It is not empty.
                 (self._root / folder).rmdir()
 
-    def delete_abandoned(self, before: float) -> None:
+    def delete_abandoned(self, before: float, is_ours: Callable[[str], object]) -> None:
         for entry in self._entries(self._unfinished):
             with self._errors("delete from"), suppress(FileNotFoundError):
-                if entry.stat().st_mtime < before:
+                if entry.name.endswith(_PART_SUFFIX) and entry.stat().st_mtime < before:
                     os.unlink(entry)
 
     def _entries(self, path: Path) -> Iterator[os.DirEntry[str]]:
@@ -136,4 +152,12 @@ def _make_folder(path: Path) -> None:
     if not path.is_dir():
         _make_folder(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
-        sync_path(str(path.parent))
+        _sync_folder(path.parent)
+
+
+def _sync_folder(path: Path) -> None:
+    try:
+        sync_path(str(path))
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # Some network file systems cannot.
+            raise

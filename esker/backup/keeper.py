@@ -26,6 +26,7 @@ from esker.backup.files import (
     epoch_of,
     list_files,
     list_generations,
+    parse_name,
     store_snapshot,
 )
 from esker.backup.rebuild import snapshot_auth, snapshot_revisions
@@ -272,7 +273,7 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
         elif base := bases.get(generation.name):
             delete_files(destination, (file for file in generation.snapshots if file < base))
             delete_files(destination, (f for f in generation.changes if _precedes(f, base)))
-    destination.delete_abandoned(now - ABANDONED_SECONDS)
+    destination.delete_abandoned(now - ABANDONED_SECONDS, parse_name)
 
 
 def _overlaps(earlier: Span, later: Span) -> bool:

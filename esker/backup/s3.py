@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import shutil
-from collections.abc import Iterator, Sequence
+import logging
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from http import HTTPStatus
 from typing import IO, Any
+from urllib.parse import unquote_plus
 
 import boto3
 import botocore.session
@@ -20,9 +22,25 @@ from boto3.exceptions import Boto3Error
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
+from botocore.parsers import ResponseParserError
+from urllib3.exceptions import HTTPError
 
 from esker.backup.errors import BadBackupFile, DestinationError
 
+log = logging.getLogger(__name__)
+
+_FAILURES = (
+    *(Boto3Error, BotoCoreError, ClientError, ResponseParserError, ValueError),
+    HTTPError,  # botocore does not translate a TLS error in the middle of a body.
+    *(OSError, RuntimeError),  # Nor a failure to renew its credentials.
+)
+_REASON_CHARACTERS = 500
+"""An error may quote a whole response."""
+_NOT_AVAILABLE = (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_IMPLEMENTED)
+_DIRECTORY_BUCKET = "--x-s3"
+"""Ends the name of an S3 Express bucket, which does not support StartAfter."""
+_DOWNLOAD_ATTEMPTS = 3
+_CHUNK_BYTES = 1 << 16
 _PARALLEL_DELETES = 16
 """An hour has 3,600 change files, and S3 takes about 50 ms for each."""
 _CONFIG = Config(connect_timeout=5, read_timeout=30, max_pool_connections=20)
@@ -53,22 +71,38 @@ class Bucket:
 
     def names(self, folder: str = "", after: str = "") -> Iterator[str]:
         prefix = f"{self._prefix}{folder}/" if folder else self._prefix
-        start = {"StartAfter": self._prefix + after} if after else {}
-        for found in self._list("list_objects_v2", "Contents", Prefix=prefix, **start):
-            yield found["Key"].removeprefix(self._prefix)
+        can_skip = after and not self._bucket.endswith(_DIRECTORY_BUCKET)
+        start = {"StartAfter": self._prefix + after} if can_skip else {}
+        for found in self._list("Contents", Prefix=prefix, **start):
+            if (name := found["Key"].removeprefix(self._prefix)) > after:
+                yield name
 
     def folders(self) -> list[str]:
-        found = self._list("list_objects_v2", "CommonPrefixes", Prefix=self._prefix, Delimiter="/")
+        found = self._list("CommonPrefixes", Prefix=self._prefix, Delimiter="/")
         return [each["Prefix"].removeprefix(self._prefix).rstrip("/") for each in found]
 
     def read(self, name: str, target: IO[bytes]) -> None:
-        with self._errors("read from"):
+        """botocore retries a request, but not a body that breaks off."""
+        for attempt in range(1, _DOWNLOAD_ATTEMPTS + 1):
+            with self._errors("read from"):
+                try:
+                    body = self._s3.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"]
+                except self._s3.exceptions.NoSuchKey as error:
+                    raise BadBackupFile(name, "is missing") from error
             try:
-                response = self._s3.get_object(Bucket=self._bucket, Key=self._prefix + name)
-            except self._s3.exceptions.NoSuchKey as error:
-                raise BadBackupFile(name, "is missing") from error
-            with closing(response["Body"]) as body:
-                shutil.copyfileobj(body, target)
+                with closing(body):
+                    target.writelines(self._chunks(body))
+            except DestinationError:
+                if attempt == _DOWNLOAD_ATTEMPTS:
+                    raise
+                target.seek(0)
+                target.truncate()
+            else:
+                return
+
+    def _chunks(self, body: Any) -> Iterator[bytes]:
+        with self._errors("read from"):
+            yield from body.iter_chunks(_CHUNK_BYTES)
 
     def write(self, name: str, source: IO[bytes]) -> None:
         with self._errors("write to"):
@@ -85,28 +119,43 @@ class Bucket:
         with ThreadPoolExecutor(_PARALLEL_DELETES) as pool:
             list(pool.map(delete_one, names))
 
-    def delete_abandoned(self, before: float) -> None:
-        for upload in self._list("list_multipart_uploads", "Uploads", Prefix=self._prefix):
-            started = upload.get("Initiated")
-            if started and started.timestamp() < before:
-                with self._errors("delete from"):
-                    self._s3.abort_multipart_upload(
-                        Bucket=self._bucket, Key=upload["Key"], UploadId=upload["UploadId"]
-                    )
+    def delete_abandoned(self, before: float, is_ours: Callable[[str], object]) -> None:
+        # Without the encoding, a control character in another program's key breaks the XML.
+        pages = self._s3.get_paginator("list_multipart_uploads").paginate(
+            Bucket=self._bucket, Prefix=self._prefix, EncodingType="url"
+        )
+        with self._errors("abort uploads in"):
+            try:
+                for upload in (each for page in pages for each in page.get("Uploads", [])):
+                    key, started = upload["Key"], upload.get("Initiated")
+                    is_old = started and started.timestamp() < before
+                    if is_old and is_ours(key.removeprefix(self._prefix)):
+                        self._abort(key, upload["UploadId"])
+            except ClientError as error:
+                # A tenant of a shared bucket may not be allowed to see everybody's uploads.
+                if error.response["ResponseMetadata"]["HTTPStatusCode"] not in _NOT_AVAILABLE:
+                    raise
+                log.info("leaving any unfinished uploads to the bucket's lifecycle: %s", error)
 
-    def _list(self, operation: str, field: str, **arguments: str) -> Iterator[Any]:
+    def _abort(self, key: str, upload: str) -> None:
+        with suppress(self._s3.exceptions.NoSuchUpload):  # A second process was faster.
+            self._s3.abort_multipart_upload(Bucket=self._bucket, Key=key, UploadId=upload)
+
+    def _list(self, field: str, **arguments: str) -> Iterator[Any]:
         with self._errors("list"):
-            for page in self._s3.get_paginator(operation).paginate(
-                Bucket=self._bucket, **arguments
-            ):
+            pages = self._s3.get_paginator("list_objects_v2")
+            for page in pages.paginate(Bucket=self._bucket, **arguments):
+                # botocore would stop here as if at the end, and the other files would seem lost.
+                if page.get("IsTruncated", True) and not page.get("NextContinuationToken"):
+                    raise ValueError("the response is not a complete ListObjectsV2 result")
                 yield from page.get(field, [])
 
     @contextmanager
     def _errors(self, action: str) -> Iterator[None]:
         try:
             yield
-        except (Boto3Error, BotoCoreError, ClientError, ValueError) as error:
-            reason = " ".join(str(error).split())
+        except _FAILURES as error:
+            reason = " ".join(str(error).split())[:_REASON_CHARACTERS]
             raise DestinationError(f"cannot {action} {self.url}: {reason}") from error
 
 
@@ -116,7 +165,16 @@ def _new_client() -> Any:
     if client.meta.config.request_checksum_calculation == "when_required":
         for operation in ("PutObject", "UploadPart"):
             client.meta.events.register(f"provide-client-params.s3.{operation}", _add_md5)
+    client.meta.events.register("after-call.s3.ListMultipartUploads", _decode_uploads)
     return client
+
+
+def _decode_uploads(parsed: dict[str, Any], **_: object) -> None:
+    """botocore decodes the keys in listings of objects, but not in those of uploads."""
+    if parsed.get("EncodingType") == "url":
+        parsed["NextKeyMarker"] = unquote_plus(parsed.get("NextKeyMarker", ""))
+        for upload in parsed.get("Uploads", []):
+            upload["Key"] = unquote_plus(upload["Key"])
 
 
 def _add_md5(params: dict[str, Any], **_: object) -> None:

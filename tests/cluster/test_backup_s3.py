@@ -17,6 +17,7 @@ import pytest
 from esker.backup.catalog import Catalog, Generation
 from esker.backup.destination import open_destination
 from esker.backup.errors import BackupError
+from esker.backup.files import parse_name
 from esker.backup.keeper import delete_expired
 from tests.cluster.backups import BackupProcess, keys_in, served
 from tests.cluster.conftest import NewCluster
@@ -104,7 +105,7 @@ def test_minio(locked: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
             bucket.write(name, BytesIO(b"small"))
         bucket.write("large", BytesIO(large))
         bucket.delete([*names, "missing"])
-        bucket.delete_abandoned(time.time())
+        bucket.delete_abandoned(time.time(), parse_name)
         assert list(bucket.names()) == ["large"]
         bucket.read("large", copy)
         assert copy.getvalue() == large

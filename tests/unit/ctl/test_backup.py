@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import random
 import shlex
 import tempfile
@@ -10,6 +12,7 @@ from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -18,7 +21,7 @@ from hypothesis import strategies as st
 from esker.backup import verification
 from esker.backup.catalog import Catalog
 from esker.backup.destination import Directory
-from esker.backup.errors import BackupError
+from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import (
     NO_USERS_YET,
     Auth,
@@ -350,6 +353,35 @@ def test_retention_keeps_what_the_cutoff_needs(backup: Backup, capsys) -> None:
     assert backup.restored(at(45)) == backup.state(40)
     assert verify(backup, capsys)[0] == 0
     assert foreign.exists()
+
+
+def test_a_shared_directory_keeps_what_others_wrote(backup: Backup, monkeypatch) -> None:
+    backup.fill()
+    with monkeypatch.context() as killed:
+        killed.setattr(os, "replace", Mock())
+        backup.add_changes(60, 70)
+    (abandoned,) = (unfinished := backup.path / "unfinished").iterdir()
+    (unfinished / "folder").mkdir(), (unfinished / "tmp12345678").touch()
+    (backup.path / "loop").symlink_to("loop")
+    for path in (paths := set(unfinished.iterdir())):
+        os.utime(path, (START, START))
+    assert spans_after_retention(backup, 45) == [(40, 60)]
+    assert set(unfinished.iterdir()) == paths - {abandoned}
+
+
+def test_a_share_that_cannot_sync_folders(backup: Backup, monkeypatch) -> None:
+    failure = OSError(errno.EINVAL, "Invalid argument")
+    monkeypatch.setattr("esker.backup.destination.sync_path", Mock(side_effect=failure))
+    assert backup.add_snapshot(1).exists()
+    failure.errno = errno.EIO
+    with pytest.raises(DestinationError):
+        backup.add_snapshot(2)
+
+
+def test_a_full_tmpdir_is_not_blamed_on_the_destination(backup: Backup) -> None:
+    name = str(backup.add_snapshot(1).relative_to(backup.path))
+    with open("/dev/full", "wb", buffering=0) as full, pytest.raises(OSError, match="No space"):
+        Directory(str(backup.path)).read(name, full)
 
 
 def test_an_old_generation_keeps_its_last_state(backup: Backup) -> None:
