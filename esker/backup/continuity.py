@@ -10,6 +10,9 @@ the same. Such a cluster has restarted, and lacks all of the backup's last write
 loss, begins a new epoch. Neither is proof, so retention keeps the state before every gap.
 
 A rollback that passes all of this is caught by the next snapshot, which must equal the backup.
+
+Only a comparison that was carried out says anything about the cluster. If the backup cannot be
+read, these functions raise.
 """
 
 from __future__ import annotations
@@ -23,7 +26,6 @@ from contextlib import suppress
 from typing import IO, NamedTuple
 
 from esker.backup.catalog import Catalog, Point, latest_restorable
-from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import epoch_of
 from esker.backup.live_keys import LiveKeys, side_by_side, summarize
 from esker.backup.rebuild import open_history, snapshot_changes
@@ -62,23 +64,18 @@ class _Version(NamedTuple):
         return (pair.mod_revision, pair.version) == (self.modified, self.number)
 
 
-def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: bool) -> str:
+def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: bool | None) -> str:
     """Return why the cluster may not follow from the catalog's generations, or an empty string.
 
     It reads a whole snapshot, and the cluster's keys without their values. `restarted` is from
-    `may_have_restarted`. Raises DestinationError and the client's errors.
+    `has_restarted`. Raises BackupError, OSError and the client's errors.
     """
     point = latest_restorable(catalog.generations)
     if point is None:
         return ""
     with tempfile.TemporaryFile() as spool:
-        try:
-            with open_history(catalog, point) as history:
-                known = LiveKeys(spool, summarize(history.rows(), _pack_version))
-        except DestinationError:
-            raise
-        except (BackupError, OSError) as error:
-            return f"it cannot be compared with the backup ({error})"
+        with open_history(catalog, point) as history:
+            known = LiveKeys(spool, summarize(history.rows(), _pack_version))
         try:
             return _compare(known, point, member, point.revision, restarted=restarted)
         except Compacted:
@@ -117,14 +114,16 @@ def describe_difference(one: LiveKeys, other: LiveKeys, reference: str) -> str:
     return f"{1 + sum(1 for _ in keys)} keys differ from {reference}, such as {quoted(first)}"
 
 
-def may_have_restarted(client: BlockingClient, since: float) -> bool:
-    """Return True unless a member is known to have been running since that Unix time."""
+def has_restarted(client: BlockingClient, since: float) -> bool | None:
+    """Return whether all members that tell have started since that Unix time; None if none does."""
+    found = None
     for endpoint in client.endpoints:
         with suppress(Error):
             started = read_gauge(client.settings, endpoint, "process_start_time_seconds")
             if started + START_TIME_ERROR_SECONDS < since:
                 return False
-    return True
+            found = True
+    return found
 
 
 def _pack_version(message: bytes) -> bytes:
@@ -133,7 +132,7 @@ def _pack_version(message: bytes) -> bytes:
 
 
 def _compare(
-    known: LiveKeys, point: Point, member: BlockingClient, revision: int, *, restarted: bool
+    known: LiveKeys, point: Point, member: BlockingClient, revision: int, *, restarted: bool | None
 ) -> str:
     """Compare the backup at `point` with the cluster at `revision`, or now if that is 0."""
     pairs = member.range("", prefix=True, keys_only=True, revision=revision)
@@ -167,7 +166,7 @@ def _compare(
         return f"it has shrunk by {before - after} keys, of the backup's {before} without a lease"
     modified, key = last_missing
     if modified > confirmed and restarted:
-        return f"it may have restarted, and lacks the last keys written, such as {quoted(key)}"
+        return f"it has restarted, and lacks the last keys written, such as {quoted(key)}"
     return ""
 
 
@@ -176,8 +175,8 @@ def describe_gap_after(url: str, point: Point, *, may_delete: bool) -> str:
     generation = f"--generation={point.generation.name}"
     compare = ["eskerctl", "undo", "--all", "--dry-run", f"--to={point.revision}"]
     text = (
-        f"the backup missed the changes after {point}, and keeps that state in case the cluster"
-        f" lost data then. `{shlex.join([*compare, '--backup', url, generation])}`, with the"
+        f"the backup has a gap after {point}, and keeps that state in case the cluster"
+        f" lost data. `{shlex.join([*compare, '--backup', url, generation])}`, with the"
         " cluster's --endpoints and login, lists the keys that have changed since, with missing"
         " leased ones as skipped. To put a whole prefix back as it was then, give it instead of"
         " --all and --dry-run"

@@ -11,12 +11,14 @@ import logging
 import math
 import tempfile
 import time
-from typing import NoReturn
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import IO, NoReturn
 
 from esker.backup.catalog import Catalog, Generation, Point, Span
 from esker.backup.continuity import advise_deletion, compare_with_snapshot, describe_epochs
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError
+from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import (
     SNAPSHOTS,
     UNKNOWN_AUTH,
@@ -33,7 +35,7 @@ from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.client import BlockingClient, Error, rpcs
-from esker.snapshots.download import PROBE_SECONDS, choose_endpoint, download_to
+from esker.snapshots.download import PROBE_SECONDS, download_to
 from esker.snapshots.errors import SnapshotError
 
 log = logging.getLogger(__name__)
@@ -47,6 +49,7 @@ PAUSE_SECONDS_MAX = 300.0
 copy its database.
 """
 COMPARISON_ATTEMPTS = 3
+"""A file can seem to be missing once, as when a second process has just let it expire."""
 REMINDER_SECONDS = 600.0
 POLL_SECONDS = 0.1
 ABANDONED_SECONDS = 6 * 3600
@@ -82,7 +85,7 @@ class Keeper:
         while True:
             time.sleep(POLL_SECONDS)
             source = self._status.source
-            if source is None or source.generation in (self._status.damaged, *self._status.doubts):
+            if source is None or source.generation in self._status.damaged | self._status.doubts:
                 continue
             if (source.generation, source.auth) == checked and time.monotonic() < next_check:
                 continue
@@ -131,7 +134,8 @@ class Keeper:
             if _is_complete(generation, base, stored):
                 self._base = max(generation.snapshots, default=None)
                 return generation
-        self._status.lost_files(source.generation, max(generation.spans(), default=None))
+        reason = f"{self._destination.url} has lost files of {source.generation}"
+        self._status.lost_files(source.generation, reason, max(generation.spans(), default=None))
         return None
 
     def _snapshot_if_due(self, source: Source, generation: Generation) -> float:
@@ -168,7 +172,7 @@ class Keeper:
     def _take_snapshot(self, source: Source) -> File:
         with tempfile.TemporaryFile() as file:
             now = time.time()
-            download_to(self._client.at(self._choose_member(source)), file)
+            self._download(source, file)
             snapshot = BboltFile(FileBytes(file))
             revision, auth = snapshot_revisions(snapshot)[1], snapshot_auth(snapshot)
             self._wait_for_watch(source, revision)
@@ -189,40 +193,67 @@ class Keeper:
         raise BackupError(f"the watch on {source.endpoint} was interrupted meanwhile")
 
     def _check_follows(self, source: Source, snapshot: BboltFile, revision: int) -> None:
-        """Raise BackupError unless the snapshot equals the backup.
+        """Raise BackupError or OSError unless the snapshot equals the backup.
 
         It would make the earlier files expire, and they may have keys that the cluster has lost. A
-        difference ends the epoch, and so do repeated failures to compare: if the old files stay
-        unreadable, only a new snapshot makes the backup restorable.
+        difference ends the epoch. Files that stay unusable end only the generation: the next one
+        needs none of them, and retention keeps them.
         """
-        generation = Generation.read(self._destination, source.generation)
-        if generation.plan(revision) is None:
+        status, generation = self._status, Generation.read(self._destination, source.generation)
+        if all(file.last > revision for file in generation.snapshots):
             return
         catalog = Catalog(self._destination, [generation], [generation])
         try:
             difference = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
-        except (BackupError, OSError) as error:
+        except BackupError as error:
             self._failed_comparisons += 1
-            if self._failed_comparisons < COMPARISON_ATTEMPTS:
-                raise
-            doubt = f"cannot be compared with the backup ({error})"
-        else:
-            doubt = difference and f"does not follow: {difference}"
-        self._failed_comparisons = 0
-        if doubt:
-            reason = f"the snapshot at revision {revision} {doubt}"
-            self._status.doubts[source.generation] = reason
+            may_pass = isinstance(error, DestinationError) and status.may_retry_reading()
+            if self._failed_comparisons >= COMPARISON_ATTEMPTS and not may_pass:
+                self._failed_comparisons = 0
+                reason = f"a new snapshot cannot be compared with {generation.name}: {error}"
+                status.lost_files(generation.name, reason, None)
+            raise
+        self._failed_comparisons, status.unreadable_since = 0, None
+        if difference:
+            reason = f"in the snapshot at revision {revision}, {difference}"
+            status.doubts[generation.name] = reason
             raise BackupError(reason)
 
-    def _choose_member(self, source: Source) -> str:
-        """Prefer a follower, if it has the same leader as the member that is being watched."""
+    def _download(self, source: Source, file: IO[bytes]) -> None:
+        """Try one member after another, since one may lack the disk space for its copy."""
+        failure: Exception = BackupError("no member is both up to date and intact")
+        for endpoint in self._healthy_members(source):
+            file.seek(0)
+            file.truncate()
+            try:
+                return download_to(self._client.at(endpoint), file)
+            except Error as error:
+                failure = error
+        raise failure
+
+    def _healthy_members(self, source: Source) -> Iterator[str]:
+        """Yield those that have the same leader as the member that is being watched. The leader
+        comes last, because every write waits for its disk.
+        """
         client = self._client.with_options(timeout=self._client.settings.timeout or PROBE_SECONDS)
-        endpoint = choose_endpoint(client)
-        chosen, watched = (
-            client.at(each).call(rpcs.STATUS) for each in (endpoint, source.endpoint)
-        )
-        is_same_cluster = chosen.header.cluster_id == watched.header.cluster_id
-        return endpoint if is_same_cluster and chosen.leader == watched.leader else source.endpoint
+        watched, leaders = client.at(source.endpoint).call(rpcs.STATUS), []
+        for endpoint in client.endpoints:
+            with suppress(Error):
+                status = client.at(endpoint).call(rpcs.STATUS)
+                header = status.header
+                # Depending on the build, etcd puts one or two spaces between the words.
+                alarm = [f"memberID:{header.member_id}", "alarm:CORRUPT"]
+                if (header.cluster_id, status.leader) != (
+                    watched.header.cluster_id,
+                    watched.leader,
+                ) or alarm in map(str.split, status.errors):
+                    continue
+                client.at(endpoint).get("health")  # Fails on a learner, or without a quorum.
+                if status.leader == header.member_id:
+                    leaders.append(endpoint)
+                else:
+                    yield endpoint
+        yield from leaders
 
 
 def _is_complete(generation: Generation, base: File | None, revision: int) -> bool:

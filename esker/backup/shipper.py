@@ -4,8 +4,8 @@ Each round starts with a linearizable read, which tells the cluster's current re
 whether the watch is up to date, and exposes a member that has been cut off from the others.
 
 A new watch starts at the last revision that the backup already has, and must return the same
-changes for it. If not, a new epoch begins. If that revision is compacted, or files have been lost,
-a new generation begins, and `continuity.py` decides its epoch.
+changes for it. If not, a new epoch begins. If that revision is compacted, or files are lost or
+stay unreadable, a new generation begins, and `continuity.py` decides its epoch.
 
 A watch shows neither the TTLs of leases nor users and roles, so each round also asks for those.
 """
@@ -28,9 +28,9 @@ import msgspec
 
 from esker.backup.auth import ROOT_ADVICE, AuthReader
 from esker.backup.catalog import Catalog, Generation, read_generations
-from esker.backup.continuity import find_discontinuity, may_have_restarted
+from esker.backup.continuity import find_discontinuity, has_restarted
 from esker.backup.destination import Destination
-from esker.backup.errors import BadBackupFile, DestinationError
+from esker.backup.errors import BackupError, BadBackupFile, DestinationError
 from esker.backup.files import (
     UNKNOWN_AUTH,
     Auth,
@@ -144,22 +144,22 @@ class Shipper:
 
         The client's own watch would resume without looking, so this loop moves between members.
         """
-        backoff = pauses()
-        for endpoint in cycle(self._client.endpoints):
+        endpoints, backoff = self._client.endpoints, pauses()
+        for endpoint in islice(cycle(endpoints), endpoints.index(self._wait_for_member()), None):
             rounds = self._status.rounds
             try:
                 self._follow(self._client.at(endpoint), endpoint)
             except HistoryBroken as error:
                 self._end_generation(error)
             except Error as error:
-                if not isinstance(error, Unavailable) and not self._status.started:
-                    raise
                 if self._is_lockout(error):
                     self._locked_out(error)
                 else:
                     self._status.failed("cluster", str(error))
             except DestinationError as error:
                 self._status.failed("destination", str(error))
+            except OSError as error:
+                self._status.failed("snapshot", f"cannot use a temporary file: {error}")
             finally:
                 self._status.source = None
                 self._upload()
@@ -167,6 +167,28 @@ class Shipper:
                 backoff = pauses()
             time.sleep(next(backoff))
         raise AssertionError("there are no endpoints")
+
+    def _wait_for_member(self) -> str:
+        """Return the first endpoint that serves the backup.
+
+        If none does, raise Error if the login was rejected, or if there is no member to wait for.
+        """
+        for pause in pauses():
+            errors = []
+            for endpoint in self._client.endpoints:
+                try:
+                    self._probe(self._client.at(endpoint))
+                except Error as error:
+                    errors.append(error)
+                else:
+                    return endpoint
+            if lockout := next(filter(self._is_lockout, errors), None):
+                raise lockout
+            if not any(isinstance(error, Unavailable) for error in errors):
+                raise errors[0]
+            self._status.failed("cluster", "; ".join(map(str, errors)))
+            time.sleep(pause)
+        raise AssertionError("the pauses are endless")
 
     def _follow(self, member: BlockingClient, endpoint: str) -> NoReturn:
         self._compacted = 0
@@ -178,6 +200,7 @@ class Shipper:
         is_outage = not chain.sealed_at or abs(time.time() - chain.current_at) > STALE_SECONDS
         if chain.pending.anchor and is_outage:
             self._check_after_outage(chain, member)
+        self._status.unreadable_since = None
         create = WatchCreateRequest(*op.key_range("", prefix=True), chain.pending.last)
         try:
             with member.open(rpcs.WATCH, WatchRequest(create)) as stream:
@@ -197,15 +220,38 @@ class Shipper:
             ) from error
 
     def _check_after_outage(self, chain: _Chain, member: BlockingClient) -> None:
-        """Raise WentBackwards if the cluster has restarted unobserved, and its keys do not fit.
+        """Raise WentBackwards if the cluster may have restarted, and its keys do not fit.
 
         The watch compares only one revision, and an old copy of the cluster can repeat a heartbeat.
         """
-        if may_have_restarted(self._client, chain.current_at):
+        if (restarted := has_restarted(self._client, chain.current_at)) is not False:
             generation = Generation.read(self._destination, chain.generation)
             catalog = Catalog(self._destination, [generation], [generation])
-            if reason := find_discontinuity(catalog, member, restarted=True):
+            if reason := self._find_discontinuity(catalog, member, restarted=restarted):
                 raise WentBackwards(f"the cluster does not continue the backup: {reason}")
+
+    def _find_discontinuity(
+        self, catalog: Catalog, member: BlockingClient, *, restarted: bool | None
+    ) -> str:
+        """Like `find_discontinuity`, but a failure that lasts must not stop the backup for good.
+
+        Raises HistoryBroken if the backup's files are unusable. If only TMPDIR is, the generation
+        continues, because a new one would need room for a snapshot. Its next snapshot is compared
+        before anything expires.
+        """
+        try:
+            return find_discontinuity(catalog, member, restarted=restarted)
+        except OSError as error:
+            if self._status.may_retry_reading():
+                raise
+            log.warning("continuing without comparing the cluster with the backup: %s", error)
+            return ""
+        except BackupError as error:
+            if isinstance(error, DestinationError) and self._status.may_retry_reading():
+                raise
+            raise HistoryBroken(
+                f"the cluster cannot be compared with the backup: {error}"
+            ) from error
 
     def _ship(
         self,
@@ -246,8 +292,8 @@ class Shipper:
             _check_header(chain, header)
             if reason := self._status.doubts.get(chain.generation):
                 raise WentBackwards(reason)
-            if self._status.damaged == chain.generation:
-                raise HistoryBroken(f"{self._destination.url} has lost files of {chain.generation}")
+            if reason := self._status.damaged.get(chain.generation):
+                raise HistoryBroken(reason)
 
     def _confirm_auth(self, member: BlockingClient, chain: _Chain, reader: AuthReader) -> Auth:
         """Ask after the changes have arrived, so that no secret is filed under an earlier state.
@@ -288,8 +334,12 @@ class Shipper:
                 reason = "its revision is lower"
             else:
                 catalog = Catalog(self._destination, own, everything)
-                restarted = may_have_restarted(self._client, own[-1].current_at)
-                reason = find_discontinuity(catalog, member, restarted=restarted)
+                restarted = has_restarted(self._client, own[-1].current_at)
+                try:
+                    reason = self._find_discontinuity(catalog, member, restarted=restarted)
+                except HistoryBroken as error:
+                    log.warning("starting a new generation: %s", error)
+                    chain, reason = None, ""
             if reason:
                 log.warning("the cluster does not continue %s: %s", own[-1].name, reason)
             elif chain:
@@ -308,7 +358,9 @@ class Shipper:
             return None
         try:
             last = unpack_changes(file, fetch_changes(self._destination, file))
-        except BadBackupFile as error:
+        except (BadBackupFile, DestinationError) as error:
+            if isinstance(error, DestinationError) and self._status.may_retry_reading():
+                raise
             log.warning("starting a new generation: %s", error)
             return None
         pending = Changes(

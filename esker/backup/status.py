@@ -16,6 +16,10 @@ log = logging.getLogger(__name__)
 
 REPEAT_SECONDS = 60
 """A failure that lasts is logged again after this long."""
+PATIENCE_SECONDS = 300.0
+"""How long a comparison with the backup is retried. After that, its files may be unreadable for
+good, as on a bad sector, and waiting would leave nothing that can be restored.
+"""
 
 
 @dataclass(eq=False)
@@ -35,12 +39,13 @@ class Source:
 @dataclass(eq=False)
 class Status:
     """The keeper writes `snapshot`, `damaged`, `doubts` and `epochs`, and the shipper the rest.
-    Times are Unix seconds.
+    Both write `unreadable_since`. Times are Unix seconds.
 
     - `source`: the current watch, once it has caught up.
     - `snapshot`: the newest snapshot of the generation that was last looked at.
-    - `damaged`: the last generation that was found to have lost files.
+    - `damaged`: why a generation's files cannot be used, by generation.
     - `doubts`: why a new snapshot may not follow from a generation, by generation.
+    - `unreadable_since`: when reading the backup back began to fail, by the monotonic clock.
     - `epochs`: how many the destination has.
     - `backed_up_at`, `revision`: the latest point that can be restored, or the start time.
     - `rounds`: how often the watch was found up to date.
@@ -50,8 +55,9 @@ class Status:
     started: bool = False
     source: Source | None = None
     snapshot: File | None = None
-    damaged: str = ""
+    damaged: dict[str, str] = field(default_factory=dict)
     doubts: dict[str, str] = field(default_factory=dict)
+    unreadable_since: float | None = None
     epochs: int = 1
     backed_up_at: float = field(default_factory=time.time)
     revision: int = 0
@@ -86,13 +92,19 @@ class Status:
             # A later point would be rejected, because no snapshot has its users and roles.
             self.backed_up_at, self.revision = snapshot.time, snapshot.last
 
-    def lost_files(self, generation: str, restorable: Span | None) -> None:
-        """Record that the generation is damaged, and what is left of it."""
-        self.snapshot, self.damaged = None, generation
+    def lost_files(self, generation: str, reason: str, restorable: Span | None) -> None:
+        """Record that the generation is damaged, and what is known to be left of it."""
+        self.snapshot, self.damaged[generation] = None, reason
         self.backed_up_at = min(
             self.backed_up_at, restorable.end if restorable else self._created_at
         )
         self.revision = restorable.last if restorable else 0
+
+    def may_retry_reading(self) -> bool:
+        """Record a failure to read the backup back, and return whether it may still pass."""
+        now = time.monotonic()
+        self.unreadable_since = since = self.unreadable_since or now
+        return now - since < PATIENCE_SECONDS
 
     def failed(self, part: str, reason: str, *, needs_operator: bool = False) -> None:
         """A failure that `needs_operator` is logged even right after one that did not."""
@@ -129,7 +141,7 @@ class Status:
         )
         yield CounterMetricFamily(
             "esker_backup_broken_histories",
-            "Times that a compaction, a restore or lost files forced a new generation.",
+            "Times that a compaction, a restore or unusable files forced a new generation.",
             self.generations,
         )
         failures = CounterMetricFamily("esker_backup_failures", "Failed attempts.", labels=["part"])

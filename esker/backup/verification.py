@@ -118,7 +118,9 @@ def _check_history(catalog: Catalog, *, may_delete: bool) -> Iterator[Verdict]:
     *earlier, newest = catalog.epochs[-1]
     for generation in earlier:
         point = latest_restorable([generation])
-        if point and point.revision < newest.extent.first:
+        # After unreadable files, an idle cluster's next generation starts at the same revision.
+        ends_before = generation.extent.end < newest.extent.start
+        if point and (point.revision < newest.extent.first or ends_before):
             yield Verdict("history", WARNING, describe_gap_after(url, point, may_delete=may_delete))
 
 

@@ -44,9 +44,10 @@ class BackupProcess:
         print(self.log())
 
     def start(self, clock_error: float = 0) -> None:
-        """The process's clock is ahead by `clock_error` seconds."""
+        """The process's clock is ahead by `clock_error` seconds. It soon gives up on a file."""
         main = (
             f"import sys, time; now = time.time; time.time = lambda: now() + {clock_error}\n"
+            "from esker.backup import status; status.PATIENCE_SECONDS = 3\n"
             "from esker.ctl.__main__ import main; sys.exit(main())"
         )
         command = ["backup", "run", self.destination, f"--listen-metrics={self.address}"]

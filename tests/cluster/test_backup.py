@@ -377,7 +377,7 @@ def test_a_cluster_that_is_reverted_without_a_restart(
     undo = "undo", "lost", "--to=3", "--backup", backup.destination, "--generation", oldest
     ok(*undo, at=all_of(reverted), stdin="y\n")
     assert ok("get", "lost", "--print-value-only", at=all_of(reverted)) == "precious\n"
-    assert "ERROR the cluster has gone backwards" in backup.log()
+    assert ("ERROR the cluster has gone backwards" in backup.log()) == readable
 
 
 @pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
@@ -749,14 +749,11 @@ def test_an_unreadable_snapshot_is_replaced(new_servers: NewServers, tmp_path: P
         with unreadable_snapshot(backup.destination):
             ok("role", "add", "needs-a-snapshot", at=at)
             wait_until("the next snapshot", lambda: backup.log().count("saved") == 2, 40)
-            *_, restore, delete = commands_in(backup.log())
-            assert restore[:2] == ["backup", "restore"]
-            choices = run(*restore[:-1], str(tmp_path / "restored.db"), at="")
-            assert choices.code == 1 and "Input/output error" in choices.err
-            ok(*commands_in(choices.err)[-1], at="")
-            ok(*delete, at="", stdin="y\n")
-        ok(*verify, at=at)
-    assert "cannot be compared" in backup.log()
+            ok("backup", "restore", backup.destination, str(tmp_path / "restored.db"), at="")
+        _, delete = commands_in(ok(*verify, at=at))
+        ok(*delete, at="", stdin="y\n")
+        assert "warning" not in ok(*verify, at=at)
+    assert "cannot be compared" in backup.log() and "backwards" not in backup.log()
 
 
 def test_a_restart_does_not_hide_that_there_is_no_snapshot(

@@ -391,6 +391,16 @@ def test_an_old_generation_keeps_its_last_state(backup: Backup) -> None:
     assert backup.restored(60) == backup.state(60)
 
 
+def test_verify_reports_a_generation_that_is_kept_without_a_missed_change(backup: Backup) -> None:
+    backup.fill()
+    (later := Backup(backup.path, start=1000)).add_snapshot(60)
+    assert spans_after_retention(later, 10_000) == [(40, 60), (60, 60)]
+    first, *_ = verification.verify(
+        Catalog.read(str(backup.path)), None, SILENT, cluster_required=False
+    )
+    assert first[:2] == ("history", verification.WARNING)
+
+
 def test_a_generation_that_another_one_continues_expires(backup: Backup) -> None:
     backup.fill()
     other = Backup(backup.path, start=2)

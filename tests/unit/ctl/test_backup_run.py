@@ -1,0 +1,200 @@
+"""What `backup run` does when it cannot read the backup, or cannot use an endpoint."""
+
+from __future__ import annotations
+
+import errno
+import math
+import tempfile
+from collections.abc import Callable
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock, Mock
+
+import pytest
+import zstandard
+
+from esker.backup.destination import Directory
+from esker.backup.errors import BackupError, DestinationError
+from esker.backup.files import epoch_of
+from esker.backup.keeper import COMPARISON_ATTEMPTS, Keeper
+from esker.backup.shipper import Shipper
+from esker.backup.status import Source, Status
+from esker.bbolt.reader import BboltFile
+from esker.client import (
+    AuthenticationFailed,
+    Compacted,
+    Error,
+    KeyValue,
+    NoSpace,
+    Unavailable,
+    Unimplemented,
+    UnsupportedForLearner,
+)
+from esker.client.codec import decode
+from esker.node.api.messages import ResponseHeader
+from tests.unit.ctl.test_backup import Backup, flip_a_bit
+
+LEARNER, DOWN, PROXY = UnsupportedForLearner("learner"), Unavailable("down"), Unimplemented("404")
+PASSWORD = AuthenticationFailed("wrong password")
+
+
+class Watching(BaseException):
+    """Ends the shipper once it has chosen a generation and a member."""
+
+
+class Cluster:
+    """A client of members at revision 60. Each raises its `errors`, and works after that."""
+
+    def __init__(self, **errors: list[Error]) -> None:
+        self.endpoints, self._errors = list(errors), errors
+        self.settings, self.range = Mock(timeout=1, user="root"), Mock()
+
+    def with_options(self, **_: object) -> Cluster:
+        return self
+
+    def at(self, endpoint: str) -> Any:
+        def call(*_: object) -> Any:
+            if self._errors[endpoint]:
+                raise self._errors[endpoint].pop(0)
+            header = Mock(ResponseHeader, cluster_id=0xABC, member_id=1, revision=60, raft_term=1)
+            return Mock(header=header, leader=2, errors=[], isLearner=False)
+
+        watch = Mock(side_effect=Watching(endpoint))
+        return MagicMock(call=call, get=call, range=self.range, open=watch, endpoints=[endpoint])
+
+
+@pytest.fixture
+def backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Backup:
+    monkeypatch.setattr("esker.backup.shipper.time.sleep", Mock())
+    monkeypatch.setattr("esker.backup.continuity.read_gauge", Mock(side_effect=DOWN))
+    return Backup(tmp_path / "backup")
+
+
+Fault = Callable[[Path, pytest.MonkeyPatch], None]
+
+
+def throttled(_: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Directory, "read", Mock(side_effect=DestinationError("SlowDown")))
+
+
+def full_tmpdir(_: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tempfile, "TemporaryFile", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+
+
+def damaged(snapshot: Path, _: pytest.MonkeyPatch) -> None:
+    flip_a_bit(snapshot)
+
+
+def missing(snapshot: Path, _: pytest.MonkeyPatch) -> None:
+    next(snapshot.parent.parent.glob("changes/*")).unlink()
+
+
+@pytest.mark.parametrize(
+    ("fault", "patience", "is_replaced"),
+    [
+        (throttled, 1000, False),
+        (throttled, 0, True),
+        (full_tmpdir, 0, False),
+        (damaged, 1000, True),
+        (missing, 1000, True),
+    ],
+)
+def test_a_snapshot_that_cannot_be_compared(
+    backup: Backup, fault: Fault, patience: int, is_replaced: bool, monkeypatch
+) -> None:
+    """It is not stored, since it would make the older files expire."""
+    new = backup.add_snapshot(60)
+    snapshot = BboltFile(zstandard.ZstdDecompressor().stream_reader(new.read_bytes()).read())
+    new.unlink(), backup.add_changes(1, 60)
+    fault(backup.add_snapshot(1), monkeypatch)
+    monkeypatch.setattr("esker.backup.status.PATIENCE_SECONDS", patience)
+    status = Status()
+    keeper = Keeper(Mock(), Directory(str(backup.path)), status, interval=1, retention=1)
+    for _ in range(COMPARISON_ATTEMPTS):
+        with pytest.raises((BackupError, OSError)):
+            keeper._check_follows(Source(backup.generation, "a"), snapshot, 60)
+    assert not status.doubts
+    assert (backup.generation in status.damaged) == is_replaced
+
+
+@pytest.mark.parametrize("anchor", [None, b"anchor"])
+@pytest.mark.parametrize(
+    ("fault", "is_replaced"), [(throttled, True), (full_tmpdir, False), (damaged, True)]
+)
+def test_a_cluster_that_cannot_be_compared_stays_in_its_epoch(
+    backup: Backup, fault: Fault, is_replaced: bool, anchor: bytes | None, monkeypatch
+) -> None:
+    backup.add_changes(1, 60, anchor=anchor)
+    fault(backup.add_snapshot(1), monkeypatch)
+    monkeypatch.setattr("esker.backup.status.PATIENCE_SECONDS", 0.05)
+    shipper = new_shipper(backup, Cluster(a=[]))
+    with pytest.raises(Watching):
+        shipper.run()
+    assert shipper._chain and epoch_of(shipper._chain.generation) == epoch_of(backup.generation)
+    assert (shipper._chain.generation != backup.generation) == is_replaced
+
+
+def test_a_brief_failure_does_not_hide_an_empty_cluster(backup: Backup, monkeypatch) -> None:
+    backup.add_changes(1, 60, anchor=b"anchor"), backup.add_snapshot(1)
+    compare = Mock(side_effect=[OSError("full"), DestinationError("SlowDown"), "it is empty"])
+    monkeypatch.setattr("esker.backup.shipper.find_discontinuity", compare)
+    shipper = new_shipper(backup, Cluster(a=[]))
+    with pytest.raises(Watching):
+        shipper.run()
+    assert shipper._chain and epoch_of(shipper._chain.generation).number == 1
+
+
+@pytest.mark.parametrize(("start_time", "epoch"), [(DOWN, 0), (0, 0), (math.inf, 1)])
+def test_a_restart_counts_only_if_a_member_reports_it(
+    backup: Backup, start_time: object, epoch: int, monkeypatch
+) -> None:
+    """The key that was written last has gone in a gap."""
+    backup.add_snapshot(60)
+    pairs = [decode(KeyValue, message) for _, message in sorted(backup.state(60).items())]
+    listed = MagicMock(revision=60, __iter__=lambda _: (p for p in pairs if p.mod_revision < 60))
+    client = Cluster(a=[])
+    client.range = Mock(side_effect=[Compacted("compacted"), listed])
+    monkeypatch.setattr("esker.backup.continuity.read_gauge", Mock(side_effect=[start_time]))
+    shipper = new_shipper(backup, client)
+    with pytest.raises(Watching):
+        shipper.run()
+    assert shipper._chain and epoch_of(shipper._chain.generation).number == epoch
+
+
+def new_shipper(backup: Backup, client: Any) -> Shipper:
+    return Shipper(client, Directory(str(backup.path)), Status())
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "outcome"),
+    [
+        (LEARNER, [], Watching),
+        (PROXY, [], Watching),
+        (LEARNER, [DOWN, DOWN], Watching),
+        (LEARNER, [LEARNER], UnsupportedForLearner),
+        (LEARNER, [PASSWORD], AuthenticationFailed),
+        (PASSWORD, [DOWN], AuthenticationFailed),
+    ],
+)
+def test_which_errors_end_the_start(
+    backup: Backup, first: Error, second: list[Error], outcome: type[BaseException]
+) -> None:
+    with pytest.raises(outcome):
+        new_shipper(backup, Cluster(a=[first] * 9, b=second)).run()
+
+
+@pytest.mark.parametrize("status_errors", [[LEARNER] * 9, [PROXY] * 9, []])
+def test_a_snapshot_comes_from_a_member_that_can_serve_it(
+    backup: Backup, status_errors: list[Error], monkeypatch
+) -> None:
+    def download_to(member: Any, file: BytesIO) -> None:
+        file.write(member.endpoints[0].encode())
+        if member.endpoints == ["a"]:
+            raise NoSpace("no room for a copy")
+
+    monkeypatch.setattr("esker.backup.keeper.download_to", download_to)
+    client: Any = Cluster(a=status_errors, b=[])
+    keeper, file = Keeper(client, Mock(), Status(), interval=1, retention=1), BytesIO()
+    keeper._download(Source(backup.generation, "b"), file)
+    assert file.getvalue() == b"b"
