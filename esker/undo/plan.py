@@ -27,6 +27,7 @@ class Reason(StrEnum):
 
     EXPIRED = "its lease has expired"
     LEASED = "it had a lease, and may be a released lock"
+    HELD = "it has a lease, and may be a lock that is held"
     CHANGED = "it changed after the preview"
     TOO_LARGE = "it exceeds the server's request limit"
 
@@ -58,12 +59,13 @@ class Change(NamedTuple):
 
 
 class LeaseOptions(NamedTuple):
-    """Which keys with a lease to restore, although that is not safe in general.
+    """Which keys with a lease to put back, although that is not safe in general.
 
     - `drop_expired`: those whose lease has expired, without it. A lock or a registration would
       then never go away.
     - `revive`: those that were deleted while their lease lives on. A released lock would then
       block everybody, because its owner renews the lease and does not know that it holds the lock.
+      Also those that have been created since. A lock that is held would then get a second holder.
     """
 
     drop_expired: bool = False
@@ -94,16 +96,16 @@ def make_plan(
             continue
         was_deleted = not (was and now and was.create_revision == now.create_revision)
         is_unsafe = lease and ((was_deleted and not leases.revive) or not alive(lease))
-        if not is_unsafe:
-            plan.changes.append(change)
-        elif now and now.value == value:
+        if is_unsafe and now and now.value == value:
             continue  # Its owner has written it again under a new lease.
-        elif alive(lease):
+        if is_unsafe and alive(lease):
             plan.skipped[key] = Reason.LEASED
-        elif leases.drop_expired:
-            plan.changes.append(change._replace(lease=0))
-        else:
+        elif is_unsafe and not leases.drop_expired:
             plan.skipped[key] = Reason.EXPIRED
+        elif held and was_deleted and not leases.revive:
+            plan.skipped[key] = Reason.HELD
+        else:
+            plan.changes.append(change._replace(lease=0) if is_unsafe else change)
     order = list(Action)
     plan.changes.sort(key=lambda change: order.index(change.action))
     return plan

@@ -177,15 +177,17 @@ def test_a_released_lock_comes_back_only_on_request(start: Start, ctl: Ctl) -> N
     assert [pair.lease for pair in member.client.everything()] == [0, 1, 1]
 
 
-def test_reverting_an_undo_brings_back_the_leased_keys_that_it_deleted(
-    start: Start, ctl: Ctl
-) -> None:
+def test_a_held_lock_is_deleted_only_on_request(start: Start, ctl: Ctl) -> None:
     member = start()
     member.client.call("lease/grant", {"ID": 1, "TTL": 600})
     member.client.put(b"/app/held", b"v", 1)
     done = ctl(member, "undo /app/ --to 1 -y")
-    assert "undo /app/ --to 2 --leased-keys\n" in done.out
-    assert ctl(member, "undo /app/ --to 2 --leased-keys -y").code == 0
+    assert (done.code, contents(member)) == (1, {b"/app/held": b"v"})
+    assert "may be a lock that is held" in done.out and "pass --leased-keys" in done.out
+    done = ctl(member, "undo /app/ --to 1 -y --leased-keys")
+    assert "undo /app/ --to 2 --leased-keys\n" in done.out and not contents(member)
+    done = ctl(member, "undo /app/ --to 2 --leased-keys -y")
+    assert done.code == 0 and "undo /app/ --to 3 --leased-keys\n" in done.out
     assert contents(member) == {b"/app/held": b"v"}
 
 

@@ -173,12 +173,17 @@ def check_a_quiet_run(model: Model, target: int, old: State, leases: LeaseOption
     assert not writer.skipped
     for key in INSIDE:
         wanted, had = content(old, key), content(before, key)
+        is_held = bool(had and had[1]) and was_deleted(key) and not leases.revive
         if wanted and wanted[1] not in {0, *model.leases}:
             differs = not had or had[0] != wanted[0]
-            assert (key in plan.skipped) == (differs and not leases.drop_expired)
-            wanted = (wanted[0], 0) if differs and leases.drop_expired else had
+            may_write = leases.drop_expired and not is_held
+            assert (key in plan.skipped) == (differs and not may_write)
+            wanted = (wanted[0], 0) if differs and may_write else had
         elif wanted and wanted[1] and not leases.revive and was_deleted(key):
             assert (key in plan.skipped) == (not had or had[0] != wanted[0])
+            wanted = had
+        elif is_held:
+            assert key in plan.skipped
             wanted = had
         assert content(model.history[-1], key) == wanted
     assert not plan_for(model, model.call, target, leases).changes

@@ -46,6 +46,7 @@ RETRY_SECONDS = 30.0
 _HINTS = {
     Reason.EXPIRED: "To restore the skipped keys without a lease, pass --drop-leases.",
     Reason.LEASED: "If these keys are not locks, pass --leased-keys to restore them.",
+    Reason.HELD: "If these keys are not locks, pass --leased-keys to undo them too.",
 }
 _LITTLE_ROOM = (
     "Warning: room is short, so the history may be compacted for these writes. If other keys need"
@@ -70,7 +71,7 @@ class Scope(NamedTuple):
 @click.option("--exact", is_flag=True, help="the argument is one key, not a prefix")
 @click.option("--all", "everything", is_flag=True, help="undo all keys, instead of a prefix")
 @click.option("--drop-leases", is_flag=True, help="if a key's lease expired, restore it without")
-@click.option("--leased-keys", is_flag=True, help="restore deleted keys whose lease is still alive")
+@click.option("--leased-keys", is_flag=True, help="also restore and delete keys with live leases")
 @click.option("--max-txn-ops", default=128, type=click.IntRange(1), help="keys per txn [128]")
 @click.option("--dry-run", is_flag=True, help="list every change without making any")
 @click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
@@ -129,7 +130,7 @@ def undo(
                 confirm("Continue?")
             before = planner.read_header().revision
             revert = [*command, "--to", str(before)]
-            if any(change.held for change in plan.changes):
+            if any(change.held or change.lease for change in plan.changes):
                 revert += ["--leased-keys"]
             _say(f"To revert this undo: {shlex.join(revert)}")
             if not saved and len(work) > 1 and not generation:
