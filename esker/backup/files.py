@@ -149,6 +149,10 @@ def new_generation(cluster_id: int, now: float, epoch: int = 0) -> str:
     return f"{_stamp(now)}_{cluster_id:x}_{epoch:04x}"
 
 
+def start_of(generation: str) -> float:
+    return datetime.fromisoformat(generation.partition("_")[0]).timestamp()
+
+
 def cluster_of(generation: str) -> int:
     return int(generation.split("_")[1], 16)
 

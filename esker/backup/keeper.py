@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import IO, NoReturn
 
-from esker.backup.catalog import Catalog, Generation, Point, Span
+from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.continuity import advise_deletion, compare_with_snapshot, describe_epochs
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, DestinationError
@@ -29,6 +29,7 @@ from esker.backup.files import (
     list_files,
     list_generations,
     parse_name,
+    start_of,
     store_snapshot,
 )
 from esker.backup.rebuild import snapshot_auth, snapshot_revisions
@@ -243,10 +244,9 @@ class Keeper:
                 header = status.header
                 # Depending on the build, etcd puts one or two spaces between the words.
                 alarm = [f"memberID:{header.member_id}", "alarm:CORRUPT"]
-                if (header.cluster_id, status.leader) != (
-                    watched.header.cluster_id,
-                    watched.leader,
-                ) or alarm in map(str.split, status.errors):
+                is_corrupt = alarm in map(str.split, status.errors)
+                is_same_cluster = header.cluster_id == watched.header.cluster_id
+                if is_corrupt or not is_same_cluster or status.leader != watched.leader:
                     continue
                 client.at(endpoint).get("health")  # Fails on a learner, or without a quorum.
                 if status.leader == header.member_id:
@@ -297,7 +297,7 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
             all(_precedes(file, bases[other.name]) for file in files)
             for other in generations
             if other.name in bases
-            if not generation.snapshots or _overlaps(generation.extent, other.extent)
+            if not generation.snapshots or _continues(other, generation)
         )
         if is_superseded and generation.name != current:
             delete_files(destination, files)
@@ -307,9 +307,15 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
     destination.delete_abandoned(now - ABANDONED_SECONDS, parse_name)
 
 
-def _overlaps(earlier: Span, later: Span) -> bool:
-    """Return whether there is no gap in between, as when two processes have backed up together."""
-    return later.first <= earlier.last and later.start <= earlier.end
+def _continues(later: Generation, earlier: Generation) -> bool:
+    """Return whether there is no gap in between, as when two processes have backed up together.
+
+    `later` must have begun by the last snapshot of `earlier`, which has shown that the cluster had
+    lost nothing until then.
+    """
+    old, new = earlier.extent, later.extent
+    compared_at = max(file.time for file in earlier.snapshots)
+    return new.first <= old.last and new.start <= old.end and start_of(later.name) <= compared_at
 
 
 def _precedes(file: File, base: File) -> bool:

@@ -408,6 +408,15 @@ def test_a_generation_that_another_one_continues_expires(backup: Backup) -> None
     assert spans_after_retention(other, 10_000) == [(70, 70)]
 
 
+def test_changes_that_no_snapshot_has_confirmed_do_not_expire(backup: Backup) -> None:
+    """One of two processes could not read the generation, and the other has gone on for a while."""
+    backup.fill()
+    other = Backup(backup.path)
+    other.generation = new_generation(0xABC, START + 50)
+    other.add_snapshot(50), other.add_changes(50, 70), other.add_snapshot(70)
+    assert spans_after_retention(other, 10_000) == [(40, 60), (70, 70)]
+
+
 def test_two_generations_before_one_gap_do_not_expire_each_other(backup: Backup) -> None:
     backup.fill(), Backup(backup.path, start=2).fill()
     (later := Backup(backup.path, start=1000)).add_snapshot(100)
