@@ -67,10 +67,12 @@ backup:
     className: ""
   # The source of the volume that snapshots pass through. An emptyDir if empty.
   tmpVolume: {}
+  # Enough for the backup and a restore that it serves at the same time; see docs/backups.md.
+  # There is no limit, because `backup verify` and `undo` in this pod need memory for every key.
   resources:
     requests:
       cpu: 100m
-      memory: 256Mi
+      memory: 384Mi
 
 # Objects for the Prometheus Operator, and the labels by which your Prometheus selects them.
 monitoring:
