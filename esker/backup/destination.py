@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import shutil
 import sys
@@ -13,7 +12,7 @@ from pathlib import Path
 from typing import IO, Protocol
 
 from esker.backup.errors import BackupError, BadBackupFile, DestinationError
-from esker.mvcc.lmdb.generations import sync_path
+from esker.snapshots.files import sync_directory_if_possible
 
 _CHUNK_BYTES = 1 << 20
 _PART_SUFFIX = ".esker-backup-part"
@@ -119,7 +118,7 @@ class Directory:
             except BaseException:
                 Path(part).unlink(missing_ok=True)
                 raise
-            _sync_folder(path.parent)
+            sync_directory_if_possible(str(path.parent))
 
     def delete(self, names: Sequence[str]) -> None:
         with self._errors("delete from"):
@@ -152,12 +151,4 @@ def _make_folder(path: Path) -> None:
     if not path.is_dir():
         _make_folder(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
-        _sync_folder(path.parent)
-
-
-def _sync_folder(path: Path) -> None:
-    try:
-        sync_path(str(path))
-    except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # Some network file systems cannot.
-            raise
+        sync_directory_if_possible(str(path.parent))

@@ -36,7 +36,7 @@ from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.client import BlockingClient, Error, rpcs
-from esker.snapshots.download import PROBE_SECONDS, download_to
+from esker.snapshots.download import PROBE_SECONDS, download_to, is_corrupt
 from esker.snapshots.errors import SnapshotError
 
 log = logging.getLogger(__name__)
@@ -242,11 +242,8 @@ class Keeper:
             with suppress(Error):
                 status = client.at(endpoint).call(rpcs.STATUS)
                 header = status.header
-                # Depending on the build, etcd puts one or two spaces between the words.
-                alarm = [f"memberID:{header.member_id}", "alarm:CORRUPT"]
-                is_corrupt = alarm in map(str.split, status.errors)
                 is_same_cluster = header.cluster_id == watched.header.cluster_id
-                if is_corrupt or not is_same_cluster or status.leader != watched.leader:
+                if is_corrupt(status) or not is_same_cluster or status.leader != watched.leader:
                     continue
                 client.at(endpoint).get("health")  # Fails on a learner, or without a quorum.
                 if status.leader == header.member_id:

@@ -6,7 +6,15 @@ import hashlib
 import os
 from typing import IO
 
-from esker.client import BlockingClient, Error, Unavailable, Unreachable, rpcs
+from esker.client import (
+    BlockingClient,
+    Error,
+    Unavailable,
+    Unreachable,
+    UnsupportedForLearner,
+    rpcs,
+)
+from esker.node.api.messages import StatusResponse
 from esker.node.storage.truncation import DIGEST_BYTES, PAGE_BYTES
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.errors import SnapshotError
@@ -33,9 +41,7 @@ def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
     for endpoint in client.endpoints:
         try:
             status = client.at(endpoint).call(rpcs.STATUS)
-            # Depending on the build, etcd puts one or two spaces between the words.
-            alarm = [f"memberID:{status.header.member_id}", "alarm:CORRUPT"]
-            is_intact = alarm not in map(str.split, status.errors)
+            is_intact = not is_corrupt(status)
             ranks[endpoint] = is_intact, status.revision
             if is_intact and status.leader:
                 # A member that is cut off from the others would deliver old data without an error.
@@ -46,7 +52,7 @@ def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
         except Unreachable as error:
             reasons |= error.reasons
         except Error as error:
-            if endpoint not in ranks and not isinstance(error, Unavailable):
+            if endpoint not in ranks and not isinstance(error, Unavailable | UnsupportedForLearner):
                 raise  # Such as a wrong password, which every member would reject.
             reasons[endpoint] = error.message
     if leader:
@@ -59,6 +65,13 @@ def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
         " which may lack recent writes."
     )
     return best
+
+
+def is_corrupt(status: StatusResponse) -> bool:
+    """Return whether a member has a CORRUPT alarm of its own."""
+    # Depending on the build, etcd puts one or two spaces between the words.
+    alarm = [f"memberID:{status.header.member_id}", "alarm:CORRUPT"]
+    return alarm in map(str.split, status.errors)
 
 
 def download(client: BlockingClient, path: str, reporter: Reporter = SILENT) -> None:

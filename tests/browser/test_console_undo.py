@@ -46,19 +46,21 @@ def test_a_prefix(new_cluster: NewCluster, page: Page) -> None:
     member.client.call("lease/revoke", {"ID": 2})
     for key in (b"/app/000001", b"/app/<b>new", b"/app0"):
         member.client.put(key, b"wrong")
+    member.client.put(b"/app/lock", b"", 1)
     page.open(member, f"data//app/?rev={revision}")
     page.click("Undo this prefix to here")
     page.shows("Restore 199 keys", "dialog")
     page.shows("Overwrite 1 key /app/000001 Delete 1 key /app/<b>new", "dialog")
     page.shows("Skip 1 key: its lease has expired /app/expired", "dialog")
     page.shows("Skip 1 key: it had a lease, and may be a released lock /app/alive", "dialog")
+    page.shows("Skip 1 key: it has a lease, and may be a lock that is held /app/lock", "dialog")
     page.shows(f"eskerctl undo /app/ --to {revision} --leased-keys", "dialog")
     page.shows("This takes 2 transactions", "dialog")
     assert "hunter2" not in page.text()
     member.client.put(b"/app/000002", b"newer")
     confirm(page, "Skipped 1 key: it changed after the preview /app/000002")
     restored = {b"/app/%06d" % number: b"v" for number in range(200)}
-    others = {b"/app/000002": b"newer", b"/app0": b"wrong"}
+    others = {b"/app/000002": b"newer", b"/app0": b"wrong", b"/app/lock": b""}
     assert contents(member) == restored | others
 
     revision = fill_and_delete(member, 1001)

@@ -371,7 +371,7 @@ def test_a_shared_directory_keeps_what_others_wrote(backup: Backup, monkeypatch)
 
 def test_a_share_that_cannot_sync_folders(backup: Backup, monkeypatch) -> None:
     failure = OSError(errno.EINVAL, "Invalid argument")
-    monkeypatch.setattr("esker.backup.destination.sync_path", Mock(side_effect=failure))
+    monkeypatch.setattr("esker.snapshots.files.sync_path", Mock(side_effect=failure))
     assert backup.add_snapshot(1).exists()
     failure.errno = errno.EIO
     with pytest.raises(DestinationError):

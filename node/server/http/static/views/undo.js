@@ -15,6 +15,7 @@ const BATCH_KEYS = 128;
 const BATCH_BYTES = 1 << 20;
 const EXPIRED = "its lease has expired";
 const LEASED = "it had a lease, and may be a released lock";
+const HELD = "it has a lease, and may be a lock that is held";
 
 // The equivalent command, with the key quoted for bash.
 function command({ key, exact, rev }) {
@@ -46,7 +47,7 @@ const isSame = (one, other) =>
   Boolean(one) === Boolean(other) && one?.value === other?.value && one?.lease === other?.lease;
 
 // Return the changes, deletes first, and the keys that are skipped: those whose lease has expired,
-// and those that were deleted while it lives on. Each is {key, was, now}.
+// and those that were deleted or created while it lives on. Each is {key, was, now}.
 async function plan(scope) {
   const [old, current] = await Promise.all([read(scope, scope.rev), read(scope, 0)]);
   const keys = new Set([...old.keys(), ...current.keys()]);
@@ -58,7 +59,9 @@ async function plan(scope) {
   }
   const isUnsafe = ({ was, now }) =>
     was?.lease && (dead.has(was.lease) || was.create_revision !== now?.create_revision);
-  const changes = differing.filter((change) => !isUnsafe(change));
+  const isHeld = ({ was, now }) => now?.lease && was?.create_revision !== now.create_revision;
+  const others = differing.filter((change) => !isUnsafe(change));
+  const changes = others.filter((change) => !isHeld(change));
   const skipped = differing.filter(isUnsafe).filter(({ was, now }) =>
     !(now && now.value === was.value)
   );
@@ -66,6 +69,7 @@ async function plan(scope) {
     changes: [...changes.filter(({ was }) => !was), ...changes.filter(({ was }) => was)],
     expired: skipped.filter(({ was }) => dead.has(was.lease)),
     leased: skipped.filter(({ was }) => !dead.has(was.lease)),
+    held: others.filter(isHeld),
   };
 }
 
@@ -123,20 +127,22 @@ function listed(title, changes) {
   return [h("h3", {}, title(plural(changes.length, "key"))), h("ul", {}, names, more)];
 }
 
-function preview(scope, { changes, expired, leased }, transactions) {
-  const held = changes.filter(({ now }) => now?.lease).length;
+function preview(scope, { changes, expired, leased, held }, transactions) {
+  const inUse = changes.filter(({ now }) => now?.lease).length;
   return [
     listed((keys) => `Restore ${keys}`, changes.filter(({ now }) => !now)),
     listed((keys) => `Overwrite ${keys}`, changes.filter(({ was, now }) => was && now)),
     listed((keys) => `Delete ${keys}`, changes.filter(({ was }) => !was)),
     listed((keys) => `Skip ${keys}: ${EXPIRED}`, expired),
     listed((keys) => `Skip ${keys}: ${LEASED}`, leased),
-    leased.length > 0 && h("p", {}, `If these are not locks, run: ${command(scope)} --leased-keys`),
-    held > 0 &&
+    listed((keys) => `Skip ${keys}: ${HELD}`, held),
+    leased.length + held.length > 0 &&
+    h("p", {}, `If these are not locks, run: ${command(scope)} --leased-keys`),
+    inUse > 0 &&
     h(
       "p",
       {},
-      `This changes ${plural(held, "key")} with a live lease, which a client may be using.`,
+      `This changes ${plural(inUse, "key")} with a live lease, which a client may be using.`,
     ),
     transactions > 1 &&
     h("p", {}, `This takes ${transactions} transactions, so clients will see it partly done.`),
@@ -149,9 +155,9 @@ export async function undo(scope) {
   const title = `Undo to revision ${count(scope.rev)}`;
   const explain = (text, fields) =>
     confirm({ title, text, fields, action: "OK", work: () => {} }).then(() => false);
-  let changes, expired, leased;
+  let changes, expired, leased, held;
   try {
-    ({ changes, expired, leased } = await plan(scope));
+    ({ changes, expired, leased, held } = await plan(scope));
   } catch (error) {
     const advice = error.message.includes("compacted")
       ? `. If you have a backup, run: ${command(scope)} --backup DESTINATION`
@@ -162,14 +168,14 @@ export async function undo(scope) {
   const body = h(
     "div",
     { class: "undo" },
-    preview(scope, { changes, expired, leased }, work.length),
+    preview(scope, { changes, expired, leased, held }, work.length),
   );
   if (!changes.length && expired.length) {
     return explain(`To restore keys without their lease, run: ${command(scope)} --drop-leases`, [
       body,
     ]);
   }
-  if (!changes.length && leased.length) {
+  if (!changes.length && leased.length + held.length) {
     return explain("The console leaves these keys alone.", [body]);
   }
   if (!changes.length) {
@@ -193,6 +199,7 @@ export async function undo(scope) {
       listed((keys) => `Skipped ${keys}: it changed after the preview`, skipped),
       listed((keys) => `Skipped ${keys}: ${EXPIRED}`, expired),
       listed((keys) => `Skipped ${keys}: ${LEASED}`, leased),
+      listed((keys) => `Skipped ${keys}: ${HELD}`, held),
     );
   };
   const text = scope.exact
