@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -164,13 +164,8 @@ class Channel:
             LockLost: It is a write in the block of a lock that has been lost. It was not applied.
         """
         request = rpc.request() if request is None else request
-        if locks := fence.locks_for(self._pool, rpc, request):
-            guarded = fence.guard(request, locks)
-            check = partial(fence.check, locks)
-            result = await self._call(rpcs.TXN, guarded, idempotent=idempotent, check=check)
-            response: Response = fence.unwrap(request, locks, result)
-            return response
-        return await self._call(rpc, request, idempotent=idempotent)
+        locks = fence.locks_for(self._pool, rpc, request)
+        return await self._call(rpc, request, idempotent=idempotent, locks=locks)
 
     async def _call(
         self,
@@ -178,26 +173,30 @@ class Channel:
         request: Request,
         *,
         idempotent: bool = False,
-        check: Callable[[], None] = lambda: None,
+        locks: Sequence[fence.Held] = (),
     ) -> Response:
-        """Like `call`, without a fence. `check` may raise an Error to prevent an attempt."""
+        """Like `call`, but fenced by `locks`, whichever blocks the caller is in."""
         data, is_write = self._encode(rpc, request), not is_read(rpc, request)
+        sent: Rpc[Any, Any] = rpc
+        if locks:
+            sent, data = rpcs.TXN, self._encode(rpcs.TXN, fence.guard(request, locks))
         retries = self._retries(is_write=is_write, idempotent=idempotent)
         needs_leader = _needs_leader(rpc, request)
         if is_write and needs_leader and starting_watches:
             await self._wait_for_watches()
 
         async def send(link: Link) -> Response:
-            check()
-            response = await self._exchange(link, rpc, data, needs_leader=needs_leader)
+            fence.check(locks)  # Connecting may have revealed a restore.
+            result = await self._exchange(link, sent, data, needs_leader=needs_leader)
+            response: Response = fence.unwrap(request, locks, result) if locks else result
             if needs_leader:
-                self._history.note(response)
+                self._history.note(response, request)
             return response
 
         while True:
             endpoint = self._pool.choose(self.endpoints)
             try:
-                check()
+                fence.check(locks)
                 return await self._attempt(endpoint, send, needs_leader=needs_leader)
             except Error as error:
                 await retries.after(endpoint, error)

@@ -27,7 +27,7 @@ from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
 from esker.node.api import rpcs
 from esker.node.api.messages import LeaderResponse, RangeResponse, WatchCreateRequest
 
-_GRANTED_ID = re.compile(rb"[0-9a-f]{12,16}")
+_GRANTED_ID = re.compile(rb"[0-9a-f]{15,16}")
 
 
 def key_of(name: bytes, lease: int) -> bytes:

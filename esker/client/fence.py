@@ -8,9 +8,11 @@ other tasks and threads that share the client do not.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from mmap import mmap
 from typing import Any, NoReturn, Protocol
 
 from msgspec.structs import replace
@@ -36,25 +38,49 @@ class Held(Protocol):
     def _lose(self) -> NoReturn: ...
 
 
-_blocks: ContextVar[Mapping[tuple[object, bytes], list[Held]]] = ContextVar("esker.locks")
-"""The lock of each block, by client and name. A block that has ended normally has an empty list."""
+class _Block:
+    """The one byte of `is_released` says whether the block has ended normally."""
+
+    def __init__(self, lock: Held) -> None:
+        self.lock = lock
+        self.is_released: bytearray | mmap = bytearray(1)
+
+
+_blocks: ContextVar[Mapping[tuple[object, bytes], _Block]] = ContextVar("esker.locks")
+"""By client and name."""
+
+
+def _share_with_child() -> None:
+    for block in _blocks.get({}).values():
+        if isinstance(block.is_released, bytearray) and not block.is_released[0]:
+            block.is_released = mmap(-1, 1)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_share_with_child)
 
 
 @contextmanager
 def fenced(client: object, name: bytes, lock: Held) -> Iterator[None]:
     """Fence the writes of this context through `client`.
 
-    Tasks that outlive the block are free only if it ends normally. Otherwise they may be the rest
-    of its work, as after an error in `asyncio.gather`.
+    Tasks and processes that outlive the block are free only if it ends normally. Otherwise they may
+    be the rest of its work, as after an error in `asyncio.gather`.
     """
-    outer, cell = _blocks.get({}), [lock]
-    _blocks.set({**outer, (client, name): cell})
+    block, pid, is_normal = _Block(lock), os.getpid(), False
+    outer = {key: each for key, each in _blocks.get({}).items() if not each.is_released[0]}
+    _blocks.set({**outer, (client, name): block})
     try:
         yield
-        cell.clear()
+        is_normal = True
+    except GeneratorExit:  # The block is in a generator, whose consumer has had enough.
+        is_normal = True
+        raise
     finally:
+        if pid == os.getpid():
+            block.is_released[0] = is_normal
         # Blocks need not end in reverse order, or in the context in which they began.
-        _blocks.set({key: each for key, each in _blocks.get({}).items() if each is not cell})
+        _blocks.set({key: each for key, each in _blocks.get({}).items() if each is not block})
 
 
 def locks_for(client: object, rpc: Rpc[Any, Any], request: object) -> Sequence[Held]:
@@ -62,7 +88,11 @@ def locks_for(client: object, rpc: Rpc[Any, Any], request: object) -> Sequence[H
     blocks = _blocks.get(None)
     if not blocks or rpc not in (rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN) or is_read(rpc, request):
         return ()
-    return [lock for (owner, _), cell in blocks.items() if owner is client for lock in cell]
+    return [
+        block.lock
+        for (owner, _), block in blocks.items()
+        if owner is client and not block.is_released[0]
+    ]
 
 
 def check(locks: Sequence[Held]) -> None:

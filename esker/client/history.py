@@ -1,8 +1,8 @@
 """Notices that a cluster's history was replaced, as by a restore.
 
 esker gets a new cluster ID then, but etcd usually keeps its own, and may have passed the old
-revision by the time that a client is back. So the client also remembers the newest pair that it has
-seen, and reads that revision of it again.
+revision by the time that a client is back. So the client also remembers the Raft term, which a
+restore resets, and the newest pair that it has seen or written, which it reads again.
 """
 
 from __future__ import annotations
@@ -12,8 +12,16 @@ from contextlib import suppress
 from operator import attrgetter
 
 from esker.client.errors import Rejected, Restored
-from esker.mvcc.kv import Event, EventType
-from esker.node.api.messages import RangeRequest, RangeResponse, Response, WatchResponse
+from esker.mvcc.kv import Event, EventType, KeyValue
+from esker.node.api.messages import (
+    PutRequest,
+    RangeRequest,
+    RangeResponse,
+    Response,
+    TxnRequest,
+    TxnResponse,
+    WatchResponse,
+)
 
 _mod_revision = attrgetter("mod_revision")
 
@@ -30,7 +38,7 @@ class History:
     def __init__(self) -> None:
         self.epoch = 0
         self.observers: set[Callable[[], object]] = set()
-        self._cluster_id = self._revision = self._abandoned = 0
+        self._cluster_id = self._revision = self._abandoned = self._term = 0
         self._newest: Event | None = None
         self._key = b"\0"
         self._reason = ""
@@ -51,7 +59,7 @@ class History:
     def note_readable(self, key: bytes) -> None:
         self._key = key or b"\0"
 
-    def note(self, response: object) -> None:
+    def note(self, response: object, request: object = None) -> None:
         if not isinstance(response, Response) or not response.header.cluster_id:
             return
         header = response.header
@@ -59,10 +67,16 @@ class History:
             self._replace(f"its ID was {self._cluster_id:x}, and is {header.cluster_id:x}")
         self._cluster_id = header.cluster_id
         self._revision = max(self._revision, header.revision)
-        if isinstance(response, RangeResponse) and response.kvs:
-            self._note_change(Event(EventType.PUT, max(response.kvs, key=_mod_revision)))
+        if isinstance(response, RangeResponse):
+            # Other responses can come from a member that has raised its term in isolation.
+            self._term = max(self._term, header.raft_term)
+            if response.kvs:
+                self._note_read(Event(EventType.PUT, max(response.kvs, key=_mod_revision)))
         elif isinstance(response, WatchResponse) and response.events:
-            self._note_change(response.events[-1])
+            self._note_read(response.events[-1])
+        elif put := _put_in(request, response):
+            pair = KeyValue(put.key, put.value, mod_revision=header.revision)
+            self._note_change(Event(EventType.PUT, pair))
 
     async def verify(self, read: Callable[[RangeRequest], Awaitable[RangeResponse]]) -> None:
         """Find out whether the cluster still has what was seen. Raises what `read` does, except for
@@ -71,13 +85,15 @@ class History:
         epoch, cluster_id, seen, newest = self.epoch, self._cluster_id, self._revision, self._newest
         if not seen:
             return
-        reason = ""
+        term, reason = self._term, ""
         with suppress(Rejected):
             now = (await read(RangeRequest(self._key, count_only=True))).header
             if now.cluster_id != cluster_id:
                 reason = f"its ID was {cluster_id:x}, and is {now.cluster_id:x}"
             elif now.revision < seen:
                 reason = f"its revision fell from {seen} to {now.revision}"
+            elif now.raft_term < term:
+                reason = f"its term fell from {term} to {now.raft_term}"
             elif newest is not None:
                 revision = newest.kv.mod_revision
                 then = await read(RangeRequest(newest.kv.key, revision=revision))
@@ -86,23 +102,35 @@ class History:
         if reason and epoch == self.epoch:  # Otherwise a concurrent call has noticed first.
             self._replace(reason)
 
+    def _note_read(self, change: Event) -> None:
+        self._key = change.kv.key
+        self._note_change(change)
+
     def _note_change(self, change: Event) -> None:
         if self._newest is None or change.kv.mod_revision >= self._newest.kv.mod_revision:
-            self._newest, self._key = change, change.kv.key
+            self._newest = change
 
     def _replace(self, reason: str) -> None:
         self.epoch += 1
         self._abandoned = self._revision
-        self._cluster_id = self._revision = 0
+        self._cluster_id = self._revision = self._term = 0
         self._newest, self._reason = None, reason
         for observer in list(self.observers):
             observer()
+
+
+def _put_in(request: object, response: Response) -> PutRequest | None:
+    """Return a put that a request has executed, if it has one outside of nested transactions."""
+    if isinstance(request, TxnRequest) and isinstance(response, TxnResponse):
+        executed = request.success if response.succeeded else request.failure
+        return next((each.request_put for each in executed if each.request_put), None)
+    return request if isinstance(request, PutRequest) else None
 
 
 def _is_result_of(change: Event, found: RangeResponse) -> bool:
     if not found.kvs or change.type is EventType.DELETE:
         return not found.kvs and change.type is EventType.DELETE
     seen, pair = change.kv, found.kvs[0]
-    # A pair may have been read without its value.
-    is_same_value = seen.value in (b"", pair.value)
-    return is_same_value and (seen.mod_revision, seen.version) == (pair.mod_revision, pair.version)
+    # A pair may have been read without its value, and the version of a put is unknown.
+    is_alike = seen.value in (b"", pair.value) and seen.version in (0, pair.version)
+    return is_alike and seen.mod_revision == pair.mod_revision

@@ -149,7 +149,10 @@ class Pool:
             link.verified.clear()
 
     async def connect(self, endpoint: str, timeout: float | None) -> Link:
-        """Return a link, after connecting and logging in if necessary. Raises Error."""
+        """Return a link, after connecting and logging in if necessary. Raises Error.
+
+        `timeout` does not apply to the login, which is slow on healthy members too.
+        """
         links = self._links
         while True:
             if self._is_closed:
@@ -165,8 +168,10 @@ class Pool:
             # Unlike awaiting the task, this leaves it running if one of its callers gives up.
             await asyncio.wait([preparing], timeout=timeout)
             if not preparing.done():
-                raise _timed_out(endpoint)
-            if not preparing.cancelled() and (error := preparing.result()):
+                link = links.current.get(endpoint)
+                if not (link and link.connection.is_usable):
+                    raise _timed_out(endpoint)
+            elif not preparing.cancelled() and (error := preparing.result()):
                 raise error
 
     async def close(self) -> None:

@@ -318,10 +318,22 @@ async def test_a_task_stays_fenced_unless_its_block_ends_normally(kv: Client) ->
         await stray
 
 
+async def test_the_consumer_of_a_generator_is_free_once_that_is_closed(kv: Client) -> None:
+    async def locked() -> AsyncIterator[None]:
+        async with kv.lock("m", ttl=60):
+            yield
+
+    async for _ in locked():
+        break
+    await until_queued(kv, "m", 0)
+    assert await kv.put("a", "")
+
+
 async def test_only_claims_are_contenders(kv: Client) -> None:
     async with kv.lease(60) as lease, kv.campaign("jobs/nested", "other", ttl=60):
         await kv.txn(then=[op.put(f"jobs/{number}", "data") for number in range(100)])
-        await kv.put("jobs/a0", "data", lease=lease)
+        for key in ("jobs/a0", *["jobs/3f4e8a9b2c1d"] * 2):
+            await kv.put(key, "data", lease=lease)
         assert await kv.leader("jobs") is None
         leaders = asyncio.ensure_future(anext(kv.observe("jobs")))
         async with kv.campaign("jobs", "first", ttl=60, wait=0) as first:

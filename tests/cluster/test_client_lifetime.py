@@ -54,6 +54,21 @@ def test_a_child_reconnects_and_leaves_its_parents_lock_alone(member: Member) ->
     assert run(script, member) == ["b'wrote'", "True", "b'wrote' True"]
 
 
+def test_a_child_is_not_fenced_after_its_block_has_ended(member: Member) -> None:
+    script = """
+    import multiprocessing
+    kv = esker.connect_blocking(AT)
+    def write():
+        return kv.put("pool", "").revision > 0
+    with kv.lock("pool", ttl=60):
+        pool = multiprocessing.get_context("fork").Pool(1)
+        print(pool.apply(write))
+    with pool:
+        print(pool.apply(write))
+    """
+    assert run(script, member) == ["True", "True"]
+
+
 def test_a_child_does_not_keep_the_lease_of_a_dead_parent_alive(member: Member) -> None:
     script = """
     kv = esker.connect_blocking(AT)
