@@ -145,21 +145,20 @@ class Mirror:
         return False
 
     def _find_witness(self, part: Sequence[Write]) -> bool:
-        """Make one of the keys of `part` a witness. Return False if it deletes only missing keys.
+        """Make the keys of `part` witnesses. Return False if it deletes only missing keys.
 
-        A key that must be created for this gets a lease, whose revocation stops a late attempt.
+        If none exists, they are created with a lease, whose revocation stops a late attempt.
         """
-        for each in part:
-            read = RangeRequest(each.key, keys_only=True)
-            while not (found := self._target.call(rpcs.RANGE, read).kvs):
-                if isinstance(each, DeleteRangeRequest):
-                    break
-                grant = LeaseGrantRequest(_SEED_SECONDS)
-                self._seeds.append(self._target.call(rpcs.LEASE_GRANT, grant, idempotent=True).ID)
-                seed = op.put(each.key, each.value, lease=self._seeds[-1])
-                with suppress(LeaseNotFound):
-                    self._target.txn(when=[op.missing(each.key)], then=[seed], idempotent=True)
-            if found:
-                self._witnesses[each.key] = found[0].mod_revision
-                return True
-        return False
+        reads = [RangeRequest(each.key, keys_only=True) for each in part]
+        puts = [each for each in part if isinstance(each, PutRequest)]
+        while True:
+            result = self._target.txn(then=reads)
+            for position in range(len(result.responses)):
+                self._witnesses |= {pair.key: pair.mod_revision for pair in result.found(position)}
+            if self._witnesses or not puts:
+                return bool(self._witnesses)
+            grant = LeaseGrantRequest(_SEED_SECONDS)
+            self._seeds.append(self._target.call(rpcs.LEASE_GRANT, grant, idempotent=True).ID)
+            leased = [op.put(each.key, each.value, lease=self._seeds[-1]) for each in puts]
+            with suppress(LeaseNotFound):
+                self._target.txn(when=[op.missing(puts[0].key)], then=leased, idempotent=True)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from esker.client import connect_blocking, op
 from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 
@@ -47,6 +48,14 @@ def test_a_mirror_is_complete_and_follows_changes(new_cluster: NewCluster) -> No
         assert mirror.interrupt().code == 130
     assert target[0].client.get(b"other") is None
     assert len(list(target[0].client.everything())) == 38  # 11 keys begin with app/3
+
+
+def test_the_first_transaction_arrives_whole(new_cluster: NewCluster) -> None:
+    at = new_cluster(1).start()[0].endpoint
+    with connect_blocking(at) as kv, kv.watch("b/", prefix=True) as events:
+        kv.txn(then=[op.put("a/1", ""), op.put("a/2", "")])
+        with Background("make-mirror", "--prefix=a/", "--dest-prefix=b/", "--rev=2", at, at=at):
+            assert next(events).kv.mod_revision == next(events).kv.mod_revision
 
 
 def test_a_mirror_copies_writes_that_only_just_fit(new_cluster: NewCluster) -> None:

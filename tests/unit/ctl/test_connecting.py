@@ -24,7 +24,7 @@ from esker.node.api.messages import (
 from tests.unit.client.stub_server import HANG, Abort, StubServer
 
 DENIED = Abort(7, "etcdserver: permission denied")
-FOUND = RangeResponse(1, [KeyValue(b"a", b"old", mod_revision=1)])
+FOUND = TxnResponse(1, True, [RangeResponse(1, [KeyValue(b"a", b"old", mod_revision=1)])])
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_a_mirror_keeps_the_sources_credentials_to_itself(server: StubServer) ->
         destination.scripts = [[FOUND], [TxnResponse(2, succeeded=True)]]
         source = [f"--endpoints={server.endpoint}", "--auth-jwt-token=signed"]
         assert run([*source, "make-mirror", destination.endpoint]) == 5
-        assert destination.calls == [("Range", ""), ("Txn", "")]
+        assert destination.calls == [("Txn", "")] * 2
 
 
 @pytest.mark.parametrize(
