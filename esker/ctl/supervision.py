@@ -1,93 +1,135 @@
 """Runs a user's command so that it cannot outlive a `with` block, even if eskerctl is killed.
 
-The command stays in our process group, or it would lose the terminal. So its descendants are found
-in /proc; without that, only the command itself is stopped.
+    eskerctl ── orders ──► guardian ──► command ──► its descendants
+             ◄── result ──
+
+The command stays in our process group, or it would lose the terminal. On Linux, the guardian adopts
+orphans and finds all descendants in /proc. Elsewhere, it can stop only the command itself.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn, Self
+from select import select
+from typing import Self
 
 GRACE_SECONDS = 0.5
 """Between SIGTERM and SIGKILL. A lock with the default TTL is given up a second before it ends."""
-_POLL_SECONDS = 0.05
+_POLL_SECONDS = 0.02
+_PR_SET_CHILD_SUBREAPER = 36
 
 
 class Supervised:
-    """A running command, and a forked guardian that stops it when a pipe from us is closed."""
+    """A running command. A byte on `_orders` asks it to stop, and closing that pipe stops it."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[bytes, bytes]) -> None:
-        self._process = subprocess.Popen(command, env=environment)
-        read_end, self._lifeline = os.pipe()
+        (orders, self._orders), (self._result, result) = os.pipe(), os.pipe()
         self._guardian = os.fork()
         if not self._guardian:
-            os.close(self._lifeline)
-            _guard(read_end, self._process.pid)
-        os.close(read_end)
+            try:
+                os.close(self._orders)
+                os.write(result, b"%d" % _Guardian(command, environment).run(orders))
+            except OSError as error:
+                os.write(result, str(error.strerror).encode())
+            finally:
+                os._exit(0)
+        os.close(orders)
+        os.close(result)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        os.kill(self._guardian, signal.SIGKILL)
+        os.close(self._orders)
         os.waitpid(self._guardian, 0)
-        os.close(self._lifeline)
-        if self._process.poll() is None:
-            _stop(self._process.pid)
-            self._process.wait()
+        os.close(self._result)
 
     def terminate(self) -> None:
-        """Send SIGTERM to the command and its descendants."""
-        if self._process.poll() is None:
-            _signal(_family([self._process.pid]), signal.SIGTERM)
+        """Send SIGTERM to the command and, once it has exited, to what it has left behind."""
+        with suppress(BrokenPipeError):
+            os.write(self._orders, b".")
 
     def wait(self, check: Callable[[], None]) -> int:
-        """Return the command's exit code. Meanwhile, call `check`, which may raise."""
-        while True:
-            with suppress(subprocess.TimeoutExpired):
-                return self._process.wait(_POLL_SECONDS)
+        """Return the command's exit code. Meanwhile, call `check`, which may raise.
+
+        Raises OSError if the command could not be started.
+        """
+        while not select([self._result], [], [], _POLL_SECONDS)[0]:
             check()
+        result = os.read(self._result, 1000).decode()
+        if not result.removeprefix("-").isdigit():
+            raise OSError(result or "its parent process was killed")
+        return int(result)
 
 
-def _guard(lifeline: int, pid: int) -> NoReturn:
-    try:
+class _Guardian:
+    """The command's parent. `_code` is the command's exit code, once it has one."""
+
+    def __init__(self, command: Sequence[str], environment: Mapping[bytes, bytes]) -> None:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
-            signal.signal(number, signal.SIG_IGN)
-        os.read(lifeline, 1)  # Nobody writes, so this returns only at end of file.
-        _stop(pid)
-    finally:
-        os._exit(0)
+            if signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, lambda *_: None)  # The command would inherit SIG_IGN.
+        if sys.platform == "linux":
+            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+        self._process = subprocess.Popen(command, env=environment)
+        self._code: int | None = None
+
+    def run(self, orders: int) -> int:
+        """What a command leaves behind when it ends by itself, such as a daemon, stays."""
+        is_ending = has_signaled_rest = False
+        while self._has_children() and (self._code is None or is_ending):
+            if self._code is not None and not has_signaled_rest:
+                has_signaled_rest = True
+                self._signal_all(signal.SIGTERM)
+            if select([orders], [], [], _POLL_SECONDS)[0]:
+                is_ending = True
+                if not os.read(orders, 1):
+                    self._stop()
+                elif self._code is None:
+                    os.kill(self._process.pid, signal.SIGTERM)
+        assert self._code is not None
+        return self._code
+
+    def _stop(self) -> None:
+        self._signal_all(signal.SIGTERM)
+        deadline = time.monotonic() + GRACE_SECONDS
+        while self._has_children():
+            if time.monotonic() > deadline:
+                self._signal_all(signal.SIGKILL)
+            time.sleep(_POLL_SECONDS)
+
+    def _has_children(self) -> bool:
+        """Reap those that have exited."""
+        with suppress(ChildProcessError):
+            while (exited := os.waitpid(-1, os.WNOHANG))[0]:
+                if exited[0] == self._process.pid:
+                    self._code = os.waitstatus_to_exitcode(exited[1])
+            return True
+        return False
+
+    def _signal_all(self, number: signal.Signals) -> None:
+        for pid in _descendants() or ([self._process.pid] if self._code is None else []):
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, number)
 
 
-def _stop(pid: int) -> None:
-    family = _family([pid])
-    _signal(family, signal.SIGTERM)
-    time.sleep(GRACE_SECONDS)
-    _signal(_family(family), signal.SIGKILL)
-
-
-def _signal(pids: Iterable[int], number: signal.Signals) -> None:
-    for pid in pids:
-        with suppress(ProcessLookupError, PermissionError):
-            os.kill(pid, number)
-
-
-def _family(roots: Iterable[int]) -> list[int]:
-    """Return these processes and their descendants, parents first."""
+def _descendants() -> list[int]:
+    """Return those of this process, parents first."""
     children: defaultdict[int, list[int]] = defaultdict(list)
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):  # It has exited.
             parent = int(stat.read_bytes().rpartition(b")")[2].split()[1])
             children[parent].append(int(stat.parent.name))
-    family = list(roots)
-    for pid in family:
-        family += children.pop(pid, [])
-    return family
+    found = children[os.getpid()]
+    for pid in found:
+        found += children.pop(pid, [])
+    return found

@@ -110,7 +110,9 @@ def test_a_lost_lock_ends_the_process(alone: Cluster) -> None:
         assert (done.code, done.err) == (1, "Error: session expired\n")
 
 
-@pytest.mark.parametrize("script", ["sleep 600; echo late", "trap '' TERM; sleep 600; echo late"])
+@pytest.mark.parametrize(
+    "script", ["(sleep 600 &); sleep 600", "trap '' TERM; sleep 600; echo late"]
+)
 def test_a_lost_lock_stops_the_command_and_its_children(alone: Cluster, script: str) -> None:
     at = alone[0].client_url
     with Background(
@@ -119,6 +121,16 @@ def test_a_lost_lock_stops_the_command_and_its_children(alone: Cluster, script: 
         ok("del", holder.wait_lines(1)[0], at=at)
         done = holder.wait()  # This waits for every process that has the pipe.
         assert (done.code, done.err, len(holder.lines)) == (1, "Error: session expired\n", 1)
+
+
+def test_a_signal_releases_the_lock_only_after_the_commands_children(alone: Cluster) -> None:
+    worker = "trap 'sleep 1; echo finished; exit' TERM; echo started; while :; do sleep 0.1; done"
+    at, command = alone[0].client_url, ("sh", "-c", 'sh -c "$0"; echo late', worker)
+    with Background("lock", "L", "--", *command, at=at) as holder:
+        holder.wait_lines(1)
+        holder._process.terminate()
+        ok("lock", "L", "true", at=at)
+        assert holder.lines == ["started", "finished"]
 
 
 def test_the_command_does_not_outlive_a_killed_holder(alone: Cluster) -> None:

@@ -65,7 +65,9 @@ def _raise_signaled(signum: int, frame: FrameType | None) -> None:
 
 @click.command("lock", cls=Command)
 @ARGS
-@click.option("--ttl", default=10, help="seconds until the lock is released if this process dies")
+@click.option(
+    "--ttl", default=10, help="seconds until the lock is released if this process dies [10]"
+)
 def lock(args: Sequence[str], ttl: int) -> None:
     """Hold a lock until interrupted, or while a command runs: lock <name> [command arg ...].
 
@@ -103,6 +105,8 @@ def _run(command: Sequence[str], held: BlockingLock) -> None:
         except Signaled:
             process.terminate()
             code = process.wait(held.check)
+        except OSError as error:
+            fail(f"exec: {command[0]}: {error}")
     if code > 0:
         fail(f"exit status {code}", code)
     if code < 0:
