@@ -242,7 +242,7 @@ def _by_age(catalog: Catalog, error: Error) -> Verdict:
 def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation], list[Verdict]]:
     """Return the generations without their bad files, and the verdicts.
 
-    A generation that has lost files is replaced by a new one, so in earlier ones that is a warning.
+    A generation with bad files is replaced by a new one, so in earlier ones they are a warning.
     """
     usable, verdicts = [], []
     for listed in catalog.generations:
@@ -257,8 +257,8 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
         files = {file.name for file in generation.snapshots + generation.changes}
         if not files:
             continue
-        verdicts += [Verdict("files", FAILED, damaged[name]) for name in damaged if name in files]
         result = FAILED if listed is catalog.generations[-1] else WARNING
+        verdicts += [Verdict("files", result, damaged[name]) for name in damaged if name in files]
         verdicts += [
             Verdict("files", result, each) for each in _missing(catalog, generation, named)
         ]
