@@ -62,4 +62,6 @@ def replay_tail(
         if revision < point.revision:
             rows = ((position, message) for position, _, message in tail.rows())
             member.advance(point.revision, rows, leases, tail.compacted)
+    if member.is_bumped:
+        reporter.note(f"{data_dir} keeps its revision bump, so its history is compacted.")
     return revision, guessed

@@ -92,6 +92,10 @@ class RestoredMember:
             f"--initial-cluster-token={opened.identity.token}",
         ]
 
+    @property
+    def is_bumped(self) -> bool:
+        return self._compacted > self.revision
+
     def contradicts(self, position: bytes, message: bytes) -> bool:
         """Return whether a row of the current revision differs from the member's."""
         stored = self._newest.get(position)

@@ -67,8 +67,10 @@ SAFE_BUMP = 1_000_000_000
 """More revisions than a cluster can have used since its backup, so clients see none twice."""
 BUMP_MAX = 1 << 60
 
-_CLOCK_START, _REVISIONS_PER_SECOND = 1_798_761_600, 10_000
-"""From 2027 on, this stays below 10**14 for 300 years. Lua clients print no larger integers."""
+_CLOCK_START, _REVISIONS_PER_SECOND = 1_798_761_600, 50_000
+"""Faster than a cluster writes. From 2027 on, the count stays below 10**14 for 60 years, and Lua
+clients print no larger integers.
+"""
 
 
 class RestoreError(Exception):
@@ -94,15 +96,17 @@ def restore_snapshot(
     initial_advertise_peer_urls: str,
     bump_revision: int = 0,
     seen_revision: int = 0,
+    clock_revision: int = 0,
     requests: Sequence[str] = (),
     advance: Advance = lambda done, left: None,
-) -> None:
+) -> int:
     """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
-    starts that far above the snapshot's revision and `seen_revision`, and all older ones are
-    compacted. For `requests`, see `Members.recoveries`. `advance` reports progress while an etcd
-    file is converted. On RestoreError or OSError, `data_dir` is unchanged.
+    starts that far above the snapshot's revision and `seen_revision`, or at `clock_revision` if
+    that is above both, and all older ones are compacted. For `requests`, see `Members.recoveries`.
+    `advance` reports progress while an etcd file is converted. Returns the member's revision. On
+    RestoreError or OSError, `data_dir` is unchanged.
     """
     # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
     building = os.path.join(data_dir, BUILDING)
@@ -126,8 +130,11 @@ def restore_snapshot(
     try:
         copy_database(path, directories.backend, advance)
         with open_tables(directories.backend) as (environment, tables):
+            revision = max(stored_revisions(environment, tables))
             if bump_revision:
-                _bump_revision(environment, tables, bump_revision, seen_revision)
+                used = max(revision, seen_revision)
+                revision = clock_revision if clock_revision > used else used + bump_revision
+                _bump_revision(tables, revision)
             if requests:
                 with tables.transaction() as writes:
                     writes.write(CLUSTER, {RECOVERIES: encode_recoveries(requests)})
@@ -143,6 +150,7 @@ def restore_snapshot(
                 os.rmdir(data_dir)
     sync_path(data_dir)
     sync_path(os.path.dirname(os.path.abspath(data_dir)))
+    return revision
 
 
 def copy_database(path: str, backend: str, advance: Advance) -> None:
@@ -213,16 +221,15 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
         writes.write(CLUSTER, past_rows(old[CLUSTER], old[MEMBERS]))
 
 
-def _bump_revision(environment: lmdb.Environment, tables: Tables, bump: int, seen: int) -> None:
+def _bump_revision(tables: Tables, revision: int) -> None:
     """Raise the current revision, and schedule a compaction at the new one.
 
     The old cluster may have acknowledged writes after the snapshot. Clients that saw those
     revisions would miss the new cluster's first events, or mistake stale data for current. After
     the bump their watches fail with `compacted`, and they reload everything.
     """
-    current = max(stored_revisions(environment, tables))
     with tables.transaction() as writes:
-        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(max(current, seen) + bump)})
+        writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(revision)})
 
 
 def stored_revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -> tuple[int, int]:

@@ -47,8 +47,9 @@ def saved(member: Member, server: Programs, directory: Path, *flags: str) -> Res
 @pytest.mark.gate
 def test_every_restore_raises_the_revision(new_cluster: NewCluster, tmp_path: Path) -> None:
     member = new_cluster(1).start()[0]
-    restore = saved(member, Programs(), tmp_path)
-    for _ in range(2):
+    for is_new_file in (True, False, True, False):
+        if is_new_file:
+            restore = saved(member, Programs(), tmp_path)
         seen = member.client.put(b"a", b"lost")
         restore()
         with esker.connect_blocking(member.endpoint, **PATIENCE) as stranger:
@@ -82,6 +83,28 @@ def test_a_watch_notices_a_restore_without_a_bump(
         member.wait_healthy()
         kv.put("flag", "later")
         assert next(events).kv.value == b"later"
+
+
+@on_each_server
+@pytest.mark.parametrize("evidence", ["own write", "term"])
+def test_a_quiet_watch_notices_a_restore_too(
+    server: Programs, new_cluster: NewCluster, tmp_path: Path, evidence: str
+) -> None:
+    member = started(new_cluster(1), server)[0]
+    restore = saved(member, server, tmp_path, "--bump-revision=0")
+    with esker.connect_blocking(member.endpoint, **PATIENCE) as kv:
+        if evidence == "term":
+            member.kill()
+            member.start()
+            member.wait_healthy()
+            kv.get("flag")
+        else:
+            kv.put("other", "lost")
+        events = kv.watch("flag")
+        restore()
+        member.client.put(b"flag", b"new")
+        with pytest.raises(client.Restored):
+            next(events)
 
 
 @on_each_server

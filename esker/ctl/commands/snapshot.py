@@ -176,7 +176,7 @@ def verify(args: Sequence[str], wal_dir: str) -> None:
     "--bump-revision",
     type=click.IntRange(0, BUMP_MAX),
     help="raise the revision and compact all history, so that clients reload; 0 keeps both"
-    f" [at least {SAFE_BUMP}]",
+    " [beyond any that the cluster can have reached]",
 )
 @click.option("--mark-compacted", is_flag=True, help="implied by a bump")
 @click.option("--initial-memory-map-size", type=int, expose_value=False, hidden=True)
@@ -202,7 +202,7 @@ def restore(
     names = {entry.partition("=")[0] for entry in flags["initial_cluster"].split(",")}
     if bump_revision is None and len(names) == 1:
         # Several members are restored at different times, and must get the same revision.
-        flags["seen_revision"] = revision_by_clock()
+        flags["clock_revision"] = revision_by_clock()
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not LEFT_BY_RESTORES.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
@@ -212,10 +212,12 @@ def restore(
     try:
         owner = inherit_owner(data_dir, flags["wal_dir"])
         with owner, TERMINAL.counting("restore", in_bytes=True) as progress:
-            restore_snapshot(path, data_dir=data_dir, advance=progress.advance, **flags)
+            revision = restore_snapshot(path, data_dir=data_dir, advance=progress.advance, **flags)
     except (RestoreError, OSError) as error:
         fail(str(error))
     click.echo(f"Restored {path} to {data_dir}")
+    if flags["bump_revision"]:
+        TERMINAL.note(f"Its revision is bumped to {revision}, and its history is compacted.")
 
 
 # convert
