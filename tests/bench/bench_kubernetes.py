@@ -120,6 +120,7 @@ def restored(snapshot: Snapshot, etcd: Path | None) -> Iterator[Running]:
         flags |= {"initial-advertise-peer-urls": member.peer_url}
         command = [*tool, "snapshot", "restore", str(snapshot.path), "--skip-hash-check"]
         command += [f"--{name}={value}" for name, value in flags.items()]
+        command += [] if etcd else ["--bump-revision=0"]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
         member.command = (str(etcd),) if etcd else member.command

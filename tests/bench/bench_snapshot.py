@@ -61,7 +61,7 @@ def restore(member: Member, file: Path) -> None:
         *("snapshot", "restore", str(file), "--skip-hash-check", "--name", member.name),
         *("--data-dir", str(member.data_dir)),
         *("--initial-cluster", member.flags["initial-cluster"]),
-        *("--initial-advertise-peer-urls", member.peer_url),
+        *("--initial-advertise-peer-urls", member.peer_url, "--bump-revision=0"),
     )
 
 

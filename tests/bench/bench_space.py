@@ -138,7 +138,7 @@ def effect_on_puts(esker: Path, directory: Path) -> None:
             *("snapshot", "restore", str(esker), "--skip-hash-check", "--name", member.name),
             *("--data-dir", str(member.data_dir), "--initial-cluster-token", "test"),
             *("--initial-cluster", member.flags["initial-cluster"]),
-            *("--initial-advertise-peer-urls", member.peer_url),
+            *("--initial-advertise-peer-urls", member.peer_url, "--bump-revision=0"),
         )
         command = [sys.executable, "-m", "esker.ctl", *arguments]
         subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)

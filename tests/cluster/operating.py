@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from esker.launcher import initial_cluster
@@ -54,12 +55,12 @@ def grow(cluster: Cluster, name: str) -> Member:
     return member
 
 
-def restore(member: Member, snapshot: Path, *listed: Member) -> None:
+def restore(member: Member, snapshot: Path, *listed: Member, options: Sequence[str] = ()) -> None:
     identity = f"--name={member.name}", f"--initial-advertise-peer-urls={member.peer_url}"
     token = member.flags.get("initial-cluster-token", "test")
     cluster = f"--initial-cluster={initial_cluster(listed)}", f"--initial-cluster-token={token}"
     target = f"--data-dir={member.data_dir}"
-    eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, at="")
+    eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, *options, at="")
 
 
 def save(member: Member) -> Path:

@@ -126,7 +126,18 @@ def test_restores_equal_a_model_after_faults(
         assert keys_in(file) == writer.state_at(point.revision), point
     file.unlink()
 
-    facts = json.loads(ok("backup", "restore", steady.destination, str(file), "-w", "json", at=""))
+    facts = json.loads(
+        ok(
+            "backup",
+            "restore",
+            steady.destination,
+            str(file),
+            "--bump-revision=0",
+            "-w",
+            "json",
+            at="",
+        )
+    )
     print(f"{len(points)} points; restored {facts['revision']} of {writer.revision} revisions")
     assert facts["revision"] >= safe
     for target in dict.fromkeys((ESKER, server)):
@@ -163,7 +174,16 @@ def test_restore_to_a_time_keeps_history_and_leases(
     for path in (tmp_path / "backup", *(tmp_path / "backup").rglob("*")):
         assert stat.S_IMODE(path.stat().st_mode) in (0o600, 0o700), path
     assert "revisions 2 to 6" in ok("backup", "list", backup.destination, at="")
-    ok("backup", "restore", backup.destination, str(file), "--to", moment, at="")
+    ok(
+        "backup",
+        "restore",
+        backup.destination,
+        str(file),
+        "--to",
+        moment,
+        "--bump-revision=0",
+        at="",
+    )
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     cluster.end()
     restore_into(cluster, file)

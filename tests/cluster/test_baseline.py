@@ -23,11 +23,13 @@ def test_a_member_starts_from_the_files_of_the_baseline(
     (member,), path = new_cluster(1), tmp_path / source
     if source == "backup":
         path = tmp_path / "latest.db"
-        eskerctl.ok("backup", "restore", str(tmp_path / source), str(path), at="")
+        eskerctl.ok(
+            "backup", "restore", str(tmp_path / source), str(path), "--bump-revision=0", at=""
+        )
     if source == "data":
         shutil.copytree(path, member.data_dir)
     else:
-        restore(member, path, member)
+        restore(member, path, member, options=["--bump-revision=0"])
     member.start()
     member.wait_healthy()
     assert {kv.key: kv.value for kv in member.client.everything()} == baseline.VALUES

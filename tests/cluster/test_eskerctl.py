@@ -229,7 +229,7 @@ def restored(snapshot: Path, root: Path) -> Cluster:
             *("snapshot", "restore", str(snapshot), "--name", member.name),
             *("--data-dir", str(member.data_dir), "--initial-cluster-token", "restored"),
             *("--initial-cluster", member.flags["initial-cluster"]),
-            *("--initial-advertise-peer-urls", member.peer_url),
+            *("--initial-advertise-peer-urls", member.peer_url, "--bump-revision=0"),
         )
         assert done == Done(0, f"Restored {snapshot} to {member.data_dir}\n", "")
     return cluster

@@ -72,7 +72,7 @@ def test_a_restored_member_has_etcds_hash(
     ok(
         *("snapshot", "restore", str(unpack(name, tmp_path)), "--name", member.name),
         *("--data-dir", str(member.data_dir), "--initial-advertise-peer-urls", member.peer_url),
-        *("--initial-cluster", member.flags["initial-cluster"]),
+        *("--initial-cluster", member.flags["initial-cluster"], "--bump-revision=0"),
         at="unused",
     )
     assert cluster.start()[0].client.hash_kv()[0] == HASH_KV[name]

@@ -37,6 +37,7 @@ def full_server(server: Programs, name: str, new_cluster: NewCluster, directory:
         *("--data-dir", str(member.data_dir), "--initial-cluster-token", "test"),
         *("--initial-cluster", member.flags["initial-cluster"]),
         *("--initial-advertise-peer-urls", member.peer_url),
+        *(() if server.etcd else ["--bump-revision=0"]),
         program=program,
     )
     assert restored.code == 0, restored.err
