@@ -289,7 +289,7 @@ def restore(
     if result.wanted_auth.enabled and not result.auth.covers(result.wanted_auth):
         state = "out of date" if result.auth.enabled else "disabled, so anyone can read the data"
         click.echo(f"Warning: authentication is {state}.", err=True)
-    lines += _next_steps(path, result, is_bumped=bump_revision > 0)
+    lines += _next_steps(path, result, point.revision)
     _warn_of_leases(result.guessed, lease_ttl)
     facts = {
         "restored_revision": point.revision,
@@ -467,7 +467,7 @@ def _count(keys: int) -> str:
     return "1 key" if keys == 1 else f"{keys} keys"
 
 
-def _next_steps(path: str, result: Restored, *, is_bumped: bool) -> Iterator[str]:
+def _next_steps(path: str, result: Restored, restored: int) -> Iterator[str]:
     if not (members := result.members):
         return
     yield "To run the cluster on it, create a new data directory for each member:"
@@ -478,12 +478,12 @@ def _next_steps(path: str, result: Restored, *, is_bumped: bool) -> Iterator[str
                 *("eskerctl", "snapshot", "restore", path, "--name", each.name),
                 *(
                     "--data-dir",
-                    f"{each.name}.restored-{result.revision}",
+                    f"{each.name}.restored-{restored}",
                     "--initial-cluster",
                     cluster,
                 ),
                 *("--initial-advertise-peer-urls", ",".join(each.peerURLs or ())),
-                *(() if is_bumped else ("--bump-revision", "0")),
+                *(("--bump-revision", "0") if result.revision == restored else ()),
             ]
         )
     yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
