@@ -77,10 +77,13 @@ class WalThread:
         self._queue.put(_Release(index))
 
     async def stop(self) -> None:
-        """Write the queued jobs, stop the thread, and close the log. Idempotent."""
+        """Write and report the queued jobs, stop the thread, and close the log. Idempotent."""
         if self._thread.is_alive():
             self._queue.put(_STOP)
             await asyncio.get_running_loop().run_in_executor(None, self._thread.join)
+        # The thread's last callbacks may still be queued: if it has already exited, nothing above
+        # has yielded to the loop.
+        await asyncio.sleep(0)
         self._wal.close()
 
     # -- on the WAL thread -----------------------------------------------------------------------

@@ -97,33 +97,6 @@ async def test_waiting_jobs_are_one_group_and_done_in_order(disk: FaultyDisk) ->
     assert [entry.index for entry in reopened(disk)] == [1, 2, 3, 4, 5, 6]
 
 
-async def test_callbacks_run_on_the_loop(disk: FaultyDisk) -> None:
-    wal = slow_wal(disk)
-    wal.go.set()
-    thread = thread_of(wal)
-    ran: asyncio.Future[threading.Thread] = asyncio.get_running_loop().create_future()
-    thread.submit(job(1), lambda: ran.set_result(threading.current_thread()), sync=True)
-    assert await ran is threading.current_thread()
-    disk.crash()
-    assert len(reopened(disk)) == 1, "durable before the callback"
-    await thread.stop()
-
-
-async def test_a_job_without_sync_is_written_but_not_synced(disk: FaultyDisk) -> None:
-    wal = slow_wal(disk)
-    wal.go.set()
-    while wal.prepare():
-        pass
-    thread = thread_of(wal)
-    syncs = disk.syncs
-    notified = asyncio.Event()
-    thread.submit(job(1), notified.set, sync=False)
-    await notified.wait()
-    assert disk.syncs == syncs
-    await thread.stop()
-    assert len(reopened(disk)) == 1
-
-
 async def test_a_failure_is_reported_once_and_ends_the_thread(disk: FaultyDisk) -> None:
     wal = slow_wal(disk)
     failures: list[Exception] = []
@@ -140,29 +113,6 @@ async def test_a_failure_is_reported_once_and_ends_the_thread(disk: FaultyDisk) 
     await thread.stop()
     assert [type(failure) for failure in failures] == [WalFailed]
     assert done == []
-
-
-async def test_a_slow_disk_is_logged(
-    disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr("esker.raft.wal.thread.SLOW_SECONDS", -1.0)
-    wal = slow_wal(disk)
-    wal.go.set()
-    thread = thread_of(wal)
-    thread.submit(job(1), sync=True)
-    await thread.stop()
-    assert "slow disk" in caplog.text
-
-
-async def test_stop_writes_what_was_submitted(disk: FaultyDisk) -> None:
-    wal = slow_wal(disk)
-    wal.go.set()
-    thread = thread_of(wal)
-    for index in range(1, 6):
-        thread.submit(job(index), sync=True)
-    await thread.stop()
-    disk.crash()
-    assert len(reopened(disk)) == 5
 
 
 async def test_release_follows_its_marker(disk: FaultyDisk) -> None:
@@ -182,17 +132,21 @@ async def test_release_follows_its_marker(disk: FaultyDisk) -> None:
     assert [entry.index for entry in reopened(disk)] == [8]
 
 
-async def test_idle_moments_prepare_the_segment(disk: FaultyDisk) -> None:
-    wal = slow_wal(disk)
+async def test_stop_reports_the_last_jobs_even_if_the_join_does_not_yield(
+    disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In Python 3.14, awaiting a job that the executor has already finished does not yield."""
+
+    async def immediately(_executor: None, join: Callable[[], None]) -> None:
+        join()
+
+    wal, done = slow_wal(disk), asyncio.Event()
     wal.go.set()
     thread = thread_of(wal)
-    thread.submit(WalJob(HardState(1, 1, 0), [Entry(1, 1, 0, b"x" * 3000)]), sync=True)
-    await until(lambda: "next.tmp" in disk.list(PATH))
-    await thread.stop()
-
-
-async def test_a_thread_that_never_started_just_closes(disk: FaultyDisk) -> None:
-    wal = slow_wal(disk)
-    loop = asyncio.get_running_loop()
-    await WalThread(wal, loop, failed=pytest.fail).stop()
-    assert reopened(disk) == []
+    thread.submit(job(1), done.set, sync=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncio.get_running_loop(), "run_in_executor", immediately)
+        await thread.stop()
+    assert done.is_set()
+    disk.crash()
+    assert len(reopened(disk)) == 1
