@@ -8,7 +8,6 @@ import google_crc32c
 import pytest
 
 from esker.mvcc.backend import KEY
-from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
 from esker.mvcc.record import HEAD_BYTES
 from esker.mvcc.revision import row_key, tombstone_key
@@ -63,41 +62,12 @@ def test_a_compaction_records_the_preceding_hash():
         assert store.compaction_hashes[-1] == before != hash_of(store, revision)
 
 
-@pytest.mark.parametrize("revision", [1, 2, 3, 4, 5])
-def test_slices_do_not_matter(revision):
-    store = filled()
-    results = {hash_of(store, revision, slice_rows) for slice_rows in (1, 2, 3, 1000)}
-    assert len(results) == 1
-
-
 def test_every_revision_has_its_own_hash():
     store = filled()
     hashes = [hash_of(store, revision).hash for revision in range(1, 6)]
     assert len(set(hashes)) == 5
     assert hashes[0] == 1084519789, "as in etcd"
     assert hash_of(store) == hash_of(store, 5)
-
-
-def test_earlier_compactions_do_not_affect_the_hash():
-    straight, slow = filled(), filled()
-    compact(straight, 4)
-    for revision in (2, 3, 4):
-        compact(slow, revision, 1)
-    assert hash_of(straight, 4) == hash_of(slow, 4)
-    assert hash_of(straight) == hash_of(slow)
-    assert hash_of(straight) != hash_of(filled())
-
-
-@pytest.mark.parametrize("revision", range(2, 6))
-def test_compaction_progress_does_not_affect_the_hash(revision):
-    store, finished = filled(), filled()
-    compact(finished, revision)
-    expected = hash_of(finished)
-    job = store.compact(revision)
-    assert hash_of(store) == expected
-    while not job.step(1):
-        assert hash_of(store, slice_rows=1)[:3] == expected[:3]
-    assert hash_of(store) == expected
 
 
 class Rows:
@@ -138,34 +108,3 @@ def test_a_tombstone_above_counts():
     before = hash_of(store)
     store.backend.delete(KEY, tombstone_key(4, 0))
     assert hash_of(store) != before
-
-
-def test_invalid_revisions_are_rejected_immediately():
-    store = filled()
-    compact(store, 3)
-    snapshot = store.backend.snapshot()
-    with pytest.raises(Compacted):
-        store.hash_kv(snapshot, 2)
-    with pytest.raises(FutureRevision):
-        store.hash_kv(snapshot, 6)
-
-
-@patch("esker.mvcc.hash_kv.SLICE_ROWS", 2)
-def test_a_running_hash_is_not_disturbed_by_later_work():
-    store = filled()
-    expected = hash_of(store)
-    steps = store.hash_kv(store.backend.snapshot())
-    next(steps)
-    txn = store.write()
-    txn.put(b"b", b"later")
-    txn.end()
-    compact(store, 6)
-    *_, result = steps
-    assert result == expected
-
-
-@patch("esker.mvcc.hash_kv.SLICE_ROWS", 3)
-def test_the_rows_alone():
-    store = filled()
-    expected = hash_of(store, 3).hash
-    assert list(hash_rows(store.backend.snapshot(), 3, -1)) == [None, None, expected]

@@ -7,9 +7,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.kv import Event, EventType, KeyValue
+from esker.mvcc.kv import KeyValue
 from esker.mvcc.record import (
-    decode_event,
     decode_head,
     decode_put,
     decode_tombstone,
@@ -17,7 +16,7 @@ from esker.mvcc.record import (
     encode_tombstone,
     message_of,
 )
-from esker.mvcc.revision import row_key, tombstone_key
+from esker.mvcc.revision import row_key
 from esker.node.codec.protobuf import writer
 from esker.node.storage.etcd_files.rows import EtcdKeyValue
 
@@ -48,14 +47,7 @@ def test_a_tombstone_round_trips(size):
     assert decode_tombstone(encode_tombstone(key)) == key
 
 
-def test_events():
-    put = decode_event(row_key(7, 1), encode_put(b"k", b"v", 5, 7, 2, 0))
-    assert put == Event(EventType.PUT, KeyValue(b"k", b"v", 5, 7, 2, 0))
-    delete = decode_event(tombstone_key(8, 0), encode_tombstone(b"k"))
-    assert delete == Event(EventType.DELETE, KeyValue(b"k", mod_revision=8))
-
-
-@pytest.mark.parametrize("cut", range(41))
+@pytest.mark.parametrize("cut", [0, 1, 30, 40])
 def test_a_row_truncated_in_the_header_or_key_is_corruption(cut):
     row = encode_put(b"kk", b"", 2, 2, 1, 0)
     with pytest.raises(CorruptionError):

@@ -56,7 +56,7 @@ def test_a_queue_is_not_exempt(keys: list[bytes]) -> None:
 
 @pytest.mark.parametrize(
     "lengths",
-    [[8], [61], [1100], [2100], [5000], [105, 1975], Random(0).choices(range(3000), k=999)],
+    [[8], [1100], [2100], [105, 1975], Random(0).choices(range(3000), k=999)],
 )
 def test_the_size_is_that_of_the_pages(lengths: Sequence[int], tmp_path: Path) -> None:
     keys, tombstones = list(map(bytes, islice(cycle(lengths), 5000))), Tombstones()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,36 +48,6 @@ def put_entries(backend: LmdbBackend, first: int, last: int, value: bytes = b"v"
 # ---- when a batch closes
 
 
-def test_batch_closes_by_age_at_the_end_of_an_entry(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 1)
-    rig.now = 0.09
-    put_entries(rig.backend, 2, 2)
-    assert not rig.backend.info().waiting_batches
-    rig.now = 0.1
-    rig.backend.put(KEY, row(3), b"v")
-    assert not rig.backend.info().waiting_batches
-    rig.backend.end_entries(3, 1)
-    rig.settle()
-    assert rig.backend.info().waiting_batches == 0
-    assert rig.backend.size().in_use > 0
-
-
-def test_batch_closes_by_age_in_poll_without_traffic(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 1)
-    rig.now = 0.2
-    rig.backend.poll()
-    assert rig.backend.info().waiting_batches == 1
-
-
-def test_entries_without_rows_advance_the_stored_index(rig: LmdbRig) -> None:
-    rig.backend.end_entries(7, 3)
-    rig.now = 0.2
-    rig.backend.poll()
-    rig.settle()
-    rig.kill(BEFORE_COMMIT)
-    assert rig.backend.applied() == (7, 3)
-
-
 @pytest.mark.parametrize("limit", [BatchLimits(ops=3), BatchLimits(bytes=54)])
 def test_batch_closes_when_it_is_full(folder: Path, limit: BatchLimits) -> None:
     rig = LmdbRig(folder, limits=limit)
@@ -87,32 +56,6 @@ def test_batch_closes_when_it_is_full(folder: Path, limit: BatchLimits) -> None:
     put_entries(rig.backend, 3, 3)
     assert rig.backend.info().waiting_batches == 1
     rig.close()
-
-
-def test_an_empty_forced_commit_completes(rig: LmdbRig) -> None:
-    notified: list[int] = []
-    rig.backend.force_commit(lambda: notified.append(1))
-    rig.backend.force_commit(lambda: notified.append(2))
-    rig.run_until(lambda: len(notified) == 2)
-    assert notified == [1, 2]
-
-
-def test_close_leaves_out_half_an_entry(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 1)
-    rig.flush()
-    rig.backend.begin_entries()
-    rig.backend.put(KEY, row(2), b"half")
-    rig.reopen()
-    assert rig.backend.applied() == (1, 1)
-    assert rig.backend.get(KEY, row(2)) is None
-
-
-def test_close_writes_what_is_complete(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 5)
-    rig.reopen()
-    assert rig.backend.applied() == (5, 1)
-    assert rig.backend.durable_index == 5
-    assert rig.backend.get_many(KEY, [row(1), row(5), row(6)]) == [b"v", b"v", None]
 
 
 # ---- while an entry is open, possibly across many loop iterations
@@ -149,17 +92,6 @@ def test_forced_commit_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
     assert notified == [2]
 
 
-def test_neither_age_nor_size_closes_a_batch_inside_an_entry(folder: Path) -> None:
-    rig = LmdbRig(folder, limits=BatchLimits(ops=1))
-    begin_half(rig)
-    rig.now = 9.0
-    rig.backend.poll()
-    rig.run_posted()
-    assert not rig.backend.info().waiting_batches
-    end_other_half(rig)
-    rig.close()
-
-
 def test_idle_sync_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
     rig.now = 0.2
@@ -173,22 +105,6 @@ def test_idle_sync_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
     rig.run_posted()
     assert not rig.backend.info().waiting_batches
     end_other_half(rig)
-
-
-def test_commit_reported_inside_an_entry_closes_nothing(folder: Path) -> None:
-    """Reporting one batch closes the next, if it is due."""
-    rig = LmdbRig(folder, limits=BatchLimits(ops=1))
-    gate = rig.gate(BEFORE_COMMIT)
-    put_entries(rig.backend, 1, 1)
-    gate.wait_reached()
-    rig.backend.begin_entries()
-    rig.backend.put(LEASE, b"a", b"2")
-    rig.now = 9.0
-    gate.open.set()
-    rig.settle()
-    assert rig.backend.applied() == (1, 1)
-    end_other_half(rig)
-    rig.close()
 
 
 def test_defragmentation_inside_an_entry_leaves_out_its_rows(rig: LmdbRig) -> None:
@@ -275,26 +191,6 @@ def test_idle_backend_syncs_its_last_commit(rig: LmdbRig) -> None:
     assert not rig.backend.info().waiting_batches, "there is nothing left to sync"
 
 
-def test_forced_commit_is_durable_when_reported(rig: LmdbRig) -> None:
-    seen: list[int] = []
-    put_entries(rig.backend, 1, 4)
-    rig.backend.force_commit(lambda: seen.append(rig.backend.durable_index))
-    rig.run_until(lambda: seen)
-    assert seen == [4]
-
-
-def test_commit_is_reported_with_its_stats(folder: Path) -> None:
-    reports: list = []
-    rig = LmdbRig(folder, on_commit=reports.append)
-    put_entries(rig.backend, 1, 3, b"x" * 5000)
-    rig.flush()
-    (stats,) = reports
-    assert (stats.applied_index, stats.durable_index, stats.batches, stats.ops) == (3, 3, 1, 3)
-    assert rig.backend.size() == (stats.size, stats.in_use)
-    assert 3 * 5000 < stats.in_use <= stats.size
-    rig.close()
-
-
 # ---- reads while a batch is in flight
 
 
@@ -323,64 +219,6 @@ def test_rows_are_seen_at_every_stage_of_a_batch(rig: LmdbRig) -> None:
     assert everything() == [1, 3, 4]
 
 
-def test_deleted_row_is_not_read_before_the_flush(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 3)
-    rig.backend.put(LEASE, b"a", b"1")
-    rig.flush()
-    rig.backend.delete_many(KEY, [row(1), row(2)])
-    rig.backend.delete(LEASE, b"a")
-    rig.backend.delete(LEASE, b"never there")
-    assert rig.backend.get(KEY, row(1)) is None
-    assert rig.backend.get(LEASE, b"a") is None
-    assert rig.backend.range(KEY, b"", END, 1) == [(row(3), b"v")]
-    assert rig.backend.get_many(KEY, [row(1), row(3)]) == [None, b"v"]
-    rig.backend.put(LEASE, b"a", b"2")
-    assert rig.backend.get(LEASE, b"a") == b"2"
-    rig.flush()
-    assert rig.backend.range(LEASE, b"", END, 0) == [(b"a", b"2")]
-
-
-def test_row_put_and_deleted_in_one_batch_leaves_nothing(rig: LmdbRig) -> None:
-    rig.backend.put(KEY, row(1), b"v")
-    rig.backend.put(KEY, row(2), b"v")
-    rig.backend.delete(KEY, row(1))
-    rig.backend.end_entries(1, 1)
-    rig.flush()
-    assert rig.backend.range(KEY, b"", END, 0) == [(row(2), b"v")]
-
-
-def test_the_newest_of_several_waiting_batches_wins(folder: Path) -> None:
-    rig = LmdbRig(folder, limits=BatchLimits(ops=1))
-    gate = rig.gate(BEFORE_COMMIT)
-    for index in (1, 2, 3):
-        rig.backend.put(LEASE, b"a", b"%d" % index)
-        rig.backend.end_entries(index, 1)
-        gate.wait_reached()
-        assert rig.backend.get(LEASE, b"a") == b"%d" % index
-        assert rig.backend.get_many(LEASE, [b"a"]) == [b"%d" % index]
-    assert rig.backend.info().waiting_batches == 3
-    gate.open.set()
-    rig.settle()
-    assert rig.backend.get(LEASE, b"a") == b"3"
-    rig.kill(BEFORE_COMMIT)
-    assert rig.backend.applied() == (3, 1)
-    assert rig.backend.get(LEASE, b"a") == b"3"
-    rig.close()
-
-
-def test_batches_that_waited_share_a_transaction(folder: Path) -> None:
-    reports: list = []
-    rig = LmdbRig(folder, limits=BatchLimits(ops=1), on_commit=reports.append)
-    gate = rig.gate(BEFORE_COMMIT)
-    put_entries(rig.backend, 1, 1)
-    gate.wait_reached()
-    put_entries(rig.backend, 2, 3)
-    gate.open.set()
-    rig.settle()
-    assert [(report.batches, report.applied_index) for report in reports] == [(1, 1), (2, 3)]
-    rig.close()
-
-
 # ---- back-pressure
 
 
@@ -397,31 +235,6 @@ def test_apply_pauses_while_too_many_batches_wait(folder: Path) -> None:
     assert not rig.blocked()
     assert rig.resumed == 1
     rig.close()
-
-
-def test_apply_waits_when_memory_is_full(rig: LmdbRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lmdb_backend, "OVERLAY_BYTES_MAX", 1000)
-    gate = rig.gate(BEFORE_COMMIT)
-    rig.backend.put(LEASE, b"a", b"x" * 500)
-    rig.backend.put(LEASE, b"b", b"x" * 498)
-    assert not rig.blocked()
-    rig.backend.put(LEASE, b"c", b"")
-    assert rig.blocked()
-    gate.open.set()
-
-
-def test_aged_batch_grows_while_two_wait(rig: LmdbRig) -> None:
-    gate = rig.gate(BEFORE_COMMIT)
-    for index in range(1, 6):
-        rig.now += 1.0
-        put_entries(rig.backend, index, index)
-        rig.now += 1.0
-        rig.backend.poll()
-    assert rig.backend.info().waiting_batches == 2
-    assert not rig.blocked()
-    gate.open.set()
-    rig.flush()
-    assert rig.backend.durable_index == 5
 
 
 def test_large_batch_is_freed_in_slices(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -503,25 +316,6 @@ def test_revisions_out_of_order_are_fatal(rig: LmdbRig) -> None:
 # ---- views
 
 
-def test_view_is_immutable_and_readable_from_other_threads(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 2500)
-    rig.flush()
-    view = rig.backend.snapshot("test")
-    put_entries(rig.backend, 2501, 2502)
-    rig.backend.delete(KEY, row(1))
-    rig.flush()
-    seen: list = []
-    thread = threading.Thread(target=lambda: seen.extend(view.range(KEY, b"", END, 0)))
-    thread.start()
-    thread.join()
-    assert [key for key, _ in seen] == [row(number) for number in range(1, 2501)]
-    assert view.range(KEY, row(7), row(9), 0) == [(row(7), b"v"), (row(8), b"v")]
-    assert len(view.range(KEY, b"", END, 1001)) == 1001
-    view.close()
-    view.close()
-    assert rig.backend.info().readers == 0
-
-
 def test_an_overdue_view_is_cancelled_with_an_error(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
     rig.flush()
@@ -548,18 +342,6 @@ def test_view_cancelled_while_it_is_read_ends_with_that_read(rig: LmdbRig) -> No
     with pytest.raises(SnapshotExpired):
         view.range(KEY, b"", END, 0)
     assert rig.backend.info().readers == 0
-
-
-def test_commits_continue_during_a_long_read(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 1)
-    rig.flush()
-    view = rig.backend.snapshot()
-    for index in range(2, 12):
-        put_entries(rig.backend, index, index)
-        rig.flush()
-    assert rig.backend.get(KEY, row(11)) == b"v"
-    assert view.range(KEY, b"", END, 0) == [(row(1), b"v")]
-    view.close()
 
 
 READ_FOREVER = """

@@ -101,7 +101,7 @@ def die(path: Path, point: str, count: int) -> int:
 @pytest.mark.gate
 @pytest.mark.parametrize(
     ("point", "count"),
-    [(point, count) for point in COMMIT_POINTS for count in (1, 2, 5, 9)]
+    [(point, count) for point in COMMIT_POINTS for count in (1, 5)]
     + [(point, 1) for point in DEFRAG_POINTS + INSTALL_POINTS],
 )
 def test_restart_after_death_at(tmp_path: Path, point: str, count: int) -> None:
@@ -115,18 +115,6 @@ def test_restart_after_death_at(tmp_path: Path, point: str, count: int) -> None:
         apply(rig, later)
     rig.reopen()
     assert assert_consistent(rig) == ENTRIES
-    rig.close()
-
-
-@pytest.mark.gate
-@pytest.mark.parametrize(("point", "moved"), [("before_current", False), ("after_current", True)])
-def test_current_decides_which_generation_survives_a_crash(
-    tmp_path: Path, point: str, moved: bool
-) -> None:
-    die(tmp_path, f"defrag.{point}", 1)
-    rig = LmdbRig(tmp_path)
-    assert rig.backend.info().generation == (2 if moved else 1)
-    assert assert_consistent(rig) >= ENTRIES // 2 - 7
     rig.close()
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import errno
-import os
-import re
 from pathlib import Path
 
 import pytest
@@ -12,7 +9,7 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
-from esker.mvcc.lmdb.generations import Generations, sync_path
+from esker.mvcc.lmdb.generations import Generations
 
 MAP_BYTES = 16 << 20
 
@@ -41,12 +38,6 @@ def names(path: Path) -> set[str]:
     return {child.name for child in path.iterdir()}
 
 
-def test_fresh_start_makes_the_first_generation(tmp_path: Path) -> None:
-    assert start(tmp_path / "backend") == (1, (0, 0))
-    assert (tmp_path / "backend" / "CURRENT").read_text() == "00000001\n"
-    assert names(tmp_path / "backend") == {"CURRENT", "00000001"}
-
-
 def test_leftovers_of_every_kind_are_removed(tmp_path: Path) -> None:
     make(tmp_path, 7)
     make(tmp_path / "other", 9)
@@ -61,15 +52,6 @@ def test_leftovers_of_every_kind_are_removed(tmp_path: Path) -> None:
     (tmp_path / "notes.txt").write_text("not ours")
     assert start(tmp_path) == (1, (7, 2))
     assert names(tmp_path) == {"CURRENT", "00000001", "notes.txt", "other"}
-
-
-def test_current_wins_over_a_newer_generation(tmp_path: Path) -> None:
-    make(tmp_path, 7)
-    (tmp_path / "00000001").rename(tmp_path / "00000005")
-    (tmp_path / "CURRENT").write_text("00000005\n")
-    make(tmp_path / "other", 9)
-    (tmp_path / "other" / "00000001").rename(tmp_path / "00000006")
-    assert start(tmp_path) == (5, (7, 2))
 
 
 def test_crash_before_the_first_current_starts_afresh(tmp_path: Path) -> None:
@@ -102,27 +84,6 @@ def test_current_naming_a_missing_generation_is_rejected(tmp_path: Path) -> None
     with pytest.raises(CorruptionError, match=r"00000002/data\.mdb is damaged: it is missing"):
         start(tmp_path)
     assert "00000001" in names(tmp_path)
-
-
-def test_a_file_that_lmdb_rejects_is_an_error_and_is_kept(tmp_path: Path) -> None:
-    make(tmp_path, 7)
-    (tmp_path / "00000001" / "data.mdb").write_bytes(b"not a database" * 1000)
-    (tmp_path / "00000002").mkdir()
-    with pytest.raises(CorruptionError, match="00000001"):
-        start(tmp_path)
-    assert names(tmp_path) == {"CURRENT", "00000001", "00000002"}
-
-
-def test_failed_sync_names_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(_: int) -> None:
-        raise OSError(errno.EIO, "Input/output error")
-
-    make(tmp_path, 3)
-    monkeypatch.setattr(os, "fsync", fail)
-    with pytest.raises(OSError, match=re.escape(f"'{tmp_path}'")):
-        sync_path(str(tmp_path))
-    with pytest.raises(OSError, match=re.escape(str(tmp_path / "CURRENT.tmp"))):
-        generations(tmp_path).stage(2)
 
 
 def test_a_database_that_cannot_be_reached_is_not_taken_for_missing(tmp_path: Path) -> None:

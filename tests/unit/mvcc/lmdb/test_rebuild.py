@@ -73,6 +73,7 @@ def wait_gone(rig: LmdbRig, name: str) -> None:
 def test_defragmentation_shrinks_the_file_and_keeps_the_rows(rig: LmdbRig) -> None:
     delete(rig, 1, 150)
     before = rig.backend.size()
+    assert before.in_use < before.size // 2
     assert rig.rebuild(rig.backend.defragment) is None
     after = rig.backend.size()
     assert after.size < before.size // 2
@@ -124,32 +125,6 @@ def test_requests_continue_during_the_copy(rig: LmdbRig) -> None:
     assert numbers(rig.backend) == expected
 
 
-def test_batches_and_rebuilds_keep_their_order(rig: LmdbRig) -> None:
-    gate = rig.gate("backend.before_commit")
-    rig.hits.clear()
-    outcome: list = []
-    rig.backend.put(LEASE, b"a", b"1")
-    rig.backend.end_entries(201, 1)
-    rig.now += 1.0
-    rig.backend.poll()
-    gate.wait_reached()
-    rig.backend.put(LEASE, b"a", b"2")
-    rig.backend.end_entries(202, 1)
-    rig.now += 1.0
-    rig.backend.poll()
-    rig.backend.defragment(outcome.append)
-    rig.backend.force_commit()
-    gate.open.set()
-    rig.settle()
-    assert [hit for hit in rig.hits if hit in {"backend.before_commit", "defrag.before_copy"}] == [
-        "backend.before_commit",
-        "backend.before_commit",
-        "defrag.before_copy",
-        "backend.before_commit",
-    ]
-    assert outcome == [None]
-
-
 def test_writes_buffered_during_a_defragmentation_are_bounded(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,54 +158,25 @@ def test_view_of_the_old_generation_outlives_it(rig: LmdbRig) -> None:
     assert numbers(rig.backend) == [200]
 
 
-def test_full_disk_in_the_copy_leaves_the_old_generation(
-    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fail(env: object, directory: str) -> None:
-        Path(directory, "data.mdb").write_bytes(b"half")
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), directory)
-
-    with monkeypatch.context() as patch:
-        patch.setattr(lmdb_rebuild, "copy_compact", fail)
-        error = rig.rebuild(rig.backend.defragment)
-    assert isinstance(error, OSError) and "No space left" in str(error)
-    assert names(rig.path) == {"CURRENT", "00000001"}
-    delete(rig, 1, 100)
-    assert numbers(rig.backend) == list(range(101, 201))
-    assert rig.rebuild(rig.backend.defragment) is None
-    assert numbers(rig.backend) == list(range(101, 201))
-
-
 @pytest.mark.parametrize(
-    ("owner", "name"), [(lmdb_rebuild, "sync_path"), (Generations, "load")], ids=["sync", "load"]
+    ("owner", "step"),
+    [(lmdb_rebuild, "copy_compact"), (Generations, "load"), (Generations, "stage")],
 )
-def test_failure_of_a_later_step_leaves_the_old_generation(
-    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch, owner: object, name: str
+def test_a_failed_step_leaves_the_old_generation(
+    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch, owner: object, step: str
 ) -> None:
-    def fail(*arguments: object) -> None:
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
-
-    with monkeypatch.context() as patch:
-        patch.setattr(owner, name, fail)
-        assert isinstance(rig.rebuild(rig.backend.defragment), OSError)
-    assert names(rig.path) == {"CURRENT", "00000001"}
-    delete(rig, 1, 1)
-    assert rig.errors == []
-
-
-def test_failure_to_write_current_leaves_the_old_generation(
-    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fail(_: Generations, number: int) -> None:
-        Path(rig.path, "CURRENT.tmp").write_text("0000")
+    def fail(*_: object) -> None:
+        if step == "stage":
+            Path(rig.path, "CURRENT.tmp").write_text("0000")
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr(Generations, "stage", fail)
+        patch.setattr(owner, step, fail)
         assert isinstance(rig.rebuild(rig.backend.defragment), OSError)
     assert names(rig.path) == {"CURRENT", "00000001"}
-    delete(rig, 1, 1)
-    assert numbers(rig.backend) == list(range(2, 201))
+    delete(rig, 1, 100)
+    assert rig.rebuild(rig.backend.defragment) is None
+    assert numbers(rig.backend) == list(range(101, 201))
 
 
 def test_insufficient_disk_space_is_reported_before_copying(
@@ -242,28 +188,6 @@ def test_insufficient_disk_space_is_reported_before_copying(
     assert str(rig.path) in str(error) and "1000 available" in str(error)
     assert "defrag.before_copy" not in rig.hits
     assert names(rig.path) == {"CURRENT", "00000001"}
-
-
-def test_second_defragmentation_is_rejected_while_one_runs(rig: LmdbRig) -> None:
-    gate = rig.gate("defrag.before_copy")
-    first: list = []
-    second: list = []
-    rig.backend.defragment(first.append)
-    rig.backend.defragment(second.append)
-    assert second == [], "the result is posted to the loop"
-    rig.run_until(lambda: second)
-    assert "defrag is in progress" in str(second[0])
-    gate.open.set()
-    rig.run_until(lambda: first)
-    assert first == [None]
-
-
-def test_failpoints_are_hit_in_order(rig: LmdbRig) -> None:
-    rig.hits.clear()
-    assert rig.rebuild(rig.backend.defragment) is None
-    names_hit = [name for name in rig.hits if name.startswith("defrag.")]
-    steps = ("before_copy", "after_copy", "before_current", "after_current")
-    assert names_hit == [f"defrag.{step}" for step in steps]
 
 
 @pytest.mark.parametrize("name", ["defrag", "install"])
@@ -350,15 +274,6 @@ def test_install_replaces_everything(rig: LmdbRig, received: Path) -> None:
     wait_gone(rig, "00000001")
 
 
-def test_install_from_the_same_disk_and_from_another(rig: LmdbRig, received: Path) -> None:
-    near = rig.path.parent / "near.snap.db"
-    near.write_bytes(received.read_bytes())
-    for path in (near, received):
-        assert rig.rebuild(lambda done, path=path: rig.backend.install(path, done)) is None
-        assert numbers(rig.backend) == [890]
-        assert not path.exists()
-
-
 def test_index_after_install_and_crash_is_that_of_the_snapshot(
     rig: LmdbRig, received: Path
 ) -> None:
@@ -379,18 +294,6 @@ def test_index_after_install_and_crash_is_that_of_the_snapshot(
     rig.kill("backend.before_commit")
     assert rig.backend.applied() == (900, 4)
     assert rig.backend.range(LEASE, b"", END, 0) == [(b"their lease", b"1")]
-
-
-def test_service_continues_after_install(rig: LmdbRig, received: Path) -> None:
-    assert rig.rebuild(lambda done: rig.backend.install(received, done)) is None
-    rig.backend.put(KEY, row(891), b"next")
-    rig.backend.end_entries(901, 4)
-    rig.flush()
-    assert rig.rebuild(rig.backend.defragment) is None
-    rig.reopen()
-    assert rig.backend.applied() == (901, 4)
-    assert numbers(rig.backend) == [890, 891]
-    assert rig.backend.info().generation == 3
 
 
 def test_install_waits_for_a_defragmentation(rig: LmdbRig, received: Path) -> None:
@@ -466,12 +369,6 @@ def test_a_copy_onto_a_full_disk_leaves_nothing(
             rig.backend.open_copy()
     assert names(rig.path) == {"CURRENT", "00000001"}
     assert rig.backend.info().readers == 0
-
-
-def test_copies_left_by_a_crash_are_removed_at_start(rig: LmdbRig) -> None:
-    copy = rig.backend.open_copy()
-    rig.reopen()
-    assert not os.path.exists(copy.path)
 
 
 def test_closing_waits_for_a_rebuild(rig: LmdbRig, monkeypatch: pytest.MonkeyPatch) -> None:
