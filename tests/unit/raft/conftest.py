@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest_asyncio
 
-from tests.unit.raft.driver_fixture import Network, Node, RecordingWal, StartNode
+from tests.unit.raft.driver_fixture import Node, StartNode
 from tests.unit.raft.transport_fixture import Member, StartMember
 
 
@@ -29,20 +29,17 @@ async def start_member() -> AsyncIterator[StartMember]:
 
 @pytest_asyncio.fixture
 async def start_node() -> AsyncIterator[StartNode]:
-    """Start nodes on one network. Afterwards stop them, and check that no node has failed."""
+    """Start nodes. Afterwards stop them, and check that no node has failed."""
     nodes: list[Node] = []
-    network = Network()
 
-    async def start(member: int, voters: tuple[int, ...] = (1, 2, 3), **options: object) -> Node:
-        node = Node(network, member, voters, **options)
-        nodes.append(node)
-        await node.start()
-        return node
+    async def start(**options: object) -> Node:
+        nodes.append(Node(**options))
+        await nodes[-1].driver.start()
+        return nodes[-1]
 
     yield start
     for node in nodes:
-        if isinstance(node.wal, RecordingWal):
-            node.wal.immediate = True
-            node.wal.write()
-        await node.stop()
+        node.wal.immediate = True
+        node.wal.write()
+        await node.driver.stop()
     assert [error for node in nodes for error in node.errors] == []

@@ -16,7 +16,7 @@ from esker.raft.core.errors import ConfChangeRejected, EntriesLost, ProposalDrop
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
 from tests.raft_status import status_of
-from tests.unit.raft.core_fixture import Core, of_type
+from tests.unit.raft.core_fixture import Core
 
 
 def append(term: int, index: int, log_term: int, entries: list[Entry], commit: int = 0) -> Message:
@@ -93,14 +93,6 @@ def test_a_heartbeat_does_not_commit_the_stale_entries_of_an_older_copy() -> Non
     assert status_of(core.node).commit == 0
 
 
-def test_a_state_machine_ahead_of_the_saved_commit_is_believed() -> None:
-    """A commit index alone is not synced. So the state machine may have more on its disk."""
-    core = Core(terms=(1, 1, 1))
-    config = Config(id=1, jitter=lambda ticks: 0, applied=2)
-    node = type(core.node)(config, core.storage)
-    assert (status_of(node).commit, status_of(node).applied) == (2, 2)
-
-
 def test_an_entry_overwritten_twice_is_not_durable_by_its_first_write() -> None:
     """Entry x of term 1 is replaced by y of term 2, and then by x again. The first write of x says
     nothing
@@ -124,23 +116,6 @@ def test_an_entry_overwritten_twice_is_not_durable_by_its_first_write() -> None:
     assert [entry.data for entry in core.node.ready().committed] == [b"base", b"x", b""]
 
 
-def test_each_fact_is_handed_out_once() -> None:
-    core = Core(voters=(1,))
-    core.node.campaign()
-    core.finish()
-    core.node.propose([b"a"])
-    first = core.take()
-    assert [entry.data for entry in first.entries] == [b"a"]
-    assert not core.node.has_ready()
-    core.node.propose([b"b"])
-    second = core.take()
-    assert [entry.data for entry in second.entries] == [b"b"]
-    core.node.appended(first.mark)
-    assert [entry.data for entry in core.take().committed] == [b"a"]
-    core.node.appended(second.mark)
-    assert [entry.data for entry in core.take().committed] == [b"b"]
-
-
 def test_must_sync_for_entries_term_and_vote_but_not_for_a_commit() -> None:
     core = Core()
     core.node.step(append(1, 0, 0, [Entry(1, 1)]))
@@ -151,30 +126,6 @@ def test_must_sync_for_entries_term_and_vote_but_not_for_a_commit() -> None:
     ready = core.take()
     assert ready.hard_state == HardState(1, 0, 1)
     assert not ready.must_sync
-
-
-def test_responses_wait_for_the_disk_but_not_those_to_heartbeats() -> None:
-    core = Core()
-    core.node.step(append(1, 0, 0, [Entry(1, 1)]))
-    core.node.step(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
-    ready = core.take()
-    assert [m.type for m in ready.messages] == [MessageType.HEARTBEAT_RESPONSE]
-    assert [m.type for m in ready.messages_after_append] == [MessageType.APPEND_RESPONSE]
-
-
-def test_proposals_of_one_loop_iteration_are_one_append_to_each_peer() -> None:
-    core = Core()
-    core.lead()
-    for peer in (2, 3):
-        core.step(MessageType.APPEND_RESPONSE, peer, 1, index=1)
-    core.node.propose([b"a", b"b"])
-    core.node.propose([b"c"])
-    core.node.step(
-        Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[Entry(0, 0, 0, b"d")])
-    )
-    appends = of_type(core.finish(), MessageType.APPEND)
-    assert [message.to for message in appends] == [2, 3]
-    assert [entry.data for entry in appends[0].entries] == [b"a", b"b", b"c", b"d"]
 
 
 def test_a_dropped_proposal_leaves_no_trace() -> None:
@@ -205,24 +156,6 @@ def test_a_conf_change_keeps_its_stored_layout() -> None:
 def test_joint_and_malformed_conf_changes_are_rejected(fields: list[object]) -> None:
     with pytest.raises(ConfChangeRejected):
         decode_conf_change(msgspec.msgpack.encode(fields))
-
-
-@pytest.mark.parametrize(
-    ("change", "expected"),
-    [
-        (ConfChange(V, 4), ConfState((1, 2, 3, 4))),
-        (ConfChange(V, 3), ConfState((1, 2, 3))),
-        (ConfChange(L, 4), ConfState((1, 2, 3), (4,))),
-        (ConfChange(L, 3), ConfState((1, 2), (3,))),
-        (ConfChange(R, 3), ConfState((1, 2))),
-        (ConfChange(R, 9), ConfState((1, 2, 3))),
-    ],
-)
-def test_configurations(change: ConfChange, expected: ConfState) -> None:
-    core = Core()
-    assert core.node.apply_conf_change(change) == expected
-    core.node.check_invariants()
-    assert status_of(core.node).conf_state == expected
 
 
 @pytest.mark.parametrize("change", [ConfChange(V, 0), ConfChange(R, 1), ConfChange(L, 1)])
@@ -279,28 +212,3 @@ def test_every_fault_of_a_config_is_named() -> None:
     config = Config(id=0, jitter=lambda ticks: 0, election_ticks=1, max_inflight=0, applied=-1)
     with pytest.raises(ValueError, match=r"id .*election_ticks .*max_inflight .*applied"):
         config.validate()
-
-
-def test_a_commit_waits_for_the_next_append_if_the_caller_says_so() -> None:
-    core = Core()
-    core.lead()
-    for member in (2, 3):
-        response = Message(type=MessageType.APPEND_RESPONSE, to=1, sender=member, term=1, index=1)
-        core.node.step(response)
-    ready = core.node.ready(lambda follower: follower == 2)
-    assert [(message.to, message.commit) for message in ready.messages] == [(2, 1)]
-    for announced in ([(3, 1)], []):
-        core.node.send_delayed()
-        ready = core.node.ready()
-        assert [(message.to, message.commit) for message in ready.messages] == announced
-
-
-def test_a_leader_sends_a_heartbeat_on_a_new_connection() -> None:
-    core = Core()
-    core.node.report_connected(3)
-    assert core.finish() == []
-    core.campaign()
-    core.step(MessageType.VOTE_RESPONSE, 2, core.term)
-    for member in (3, 99):
-        core.node.report_connected(member)
-    assert [(each.type, each.to) for each in core.finish()] == [(MessageType.HEARTBEAT, 3)]

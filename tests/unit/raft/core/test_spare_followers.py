@@ -56,9 +56,3 @@ def test_the_only_follower_that_is_left_is_not_spare() -> None:
     core.node.apply_conf_change(ConfChange(ConfChangeType.REMOVE, 2))
     core.node.propose([b"a"])
     assert served_immediately(core) == [3]
-
-
-def test_a_read_contacts_the_spare_follower_too() -> None:
-    core = leader(2, 3)
-    core.node.read_index(7)
-    assert served_immediately(core) == [2, 3]

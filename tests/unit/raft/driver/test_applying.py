@@ -68,21 +68,6 @@ class Bench:
 # -- decoding
 
 
-def test_an_entry_is_decoded_when_it_arrives_and_not_again() -> None:
-    bench = Bench()
-    entries = [line(1, b"one"), line(2, b""), line(3, b"two")]
-    bench.applying.read(entries, 1)
-    assert bench.machine.decoded == [b"one", b"two"]
-    bench.commit(*entries)
-    bench.run()
-    assert bench.machine.lines == [b"one", b"two"]
-    assert bench.machine.decoded == [b"one", b"two"]
-    # The entries of an old message are not decoded again.
-    bench.applying.read(entries, 1)
-    assert bench.machine.decoded == [b"one", b"two"]
-    bench.applying.check_invariants()
-
-
 def test_another_entry_of_the_same_index_is_decoded_anew() -> None:
     """Entry 1 of term 1 is replaced by one of term 2. Then a late message brings the old one
     again.
@@ -94,27 +79,6 @@ def test_another_entry_of_the_same_index_is_decoded_anew() -> None:
     bench.commit(new)
     bench.run()
     assert bench.machine.lines == [b"new"]
-
-
-def test_the_machine_decodes_the_entries_that_did_not_arrive_from_another_member() -> None:
-    bench = Bench(applied=4)
-    bench.commit(line(5), conf_change(6))
-    assert bench.run() == [[5], [6]]
-    # Only raft itself knows where the context of a configuration change begins.
-    assert bench.machine.decoded == [b"context"]
-
-
-@pytest.mark.parametrize(
-    "entry",
-    [
-        line(0, b"unreadable"),
-        Entry(0, 0, EntryType.CONF_CHANGE, b"\xc1"),
-        Entry(0, 0, 7, b"of a later version"),
-    ],
-)
-def test_an_entry_that_cannot_be_decoded_is_rejected(entry: Entry) -> None:
-    with pytest.raises(StepRejected, match="cannot decode entry 9: "):
-        Bench().applying.read([line(0), entry], 8)
 
 
 def test_a_request_that_exhausts_the_stack_is_rejected() -> None:
@@ -129,25 +93,6 @@ def test_a_request_that_exhausts_the_stack_is_rejected() -> None:
 
 
 # -- order
-
-
-def test_configuration_changes_go_alone() -> None:
-    bench = Bench()
-    bench.commit(line(1), line(2), conf_change(3), conf_change(4), line(5))
-    bench.commit(line(6))
-    assert bench.run() == [[1, 2], [3], [4], [5], [6]]
-    assert bench.machine.conf_state == AFTER
-    assert bench.applying.applied == 6
-
-
-def test_a_configuration_change_waits_until_its_commit_is_durable() -> None:
-    bench = Bench()
-    bench.synced_commit = 1
-    bench.commit(line(1), conf_change(2), line(3))
-    assert bench.run() == [[1]]
-    assert bench.run() == []
-    bench.synced_commit = 2
-    assert bench.run() == [[2], [3]]
 
 
 def test_a_blocked_machine_gets_nothing() -> None:

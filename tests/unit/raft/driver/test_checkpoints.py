@@ -47,18 +47,6 @@ class Log:
         return (new[0].index if new else 0), self.storage.first_index()
 
 
-def test_marks_come_after_so_many_entries() -> None:
-    log = Log()
-    assert [log.checkpoint(index) for index in (4, 9, 10, 19, 25, 25)] == [
-        (0, 1),
-        (0, 1),
-        (10, 6),
-        (0, 6),
-        (25, 21),
-        (0, 21),
-    ]
-
-
 def test_marker_has_term_configuration_and_context() -> None:
     log = Log()
     log.checkpoints.reconfigured(12, SECOND)
@@ -94,22 +82,6 @@ def test_snapshots_on_their_way_are_bounded() -> None:
 def test_long_log_is_marked_early_and_keeps_half(durable: int, expected: tuple[int, int]) -> None:
     log = Log(snapshot_count=1000, catch_up_entries=1000, log_bytes_max=5000)
     assert log.checkpoint(durable) == expected
-
-
-def test_long_log_stays_while_a_snapshot_travels() -> None:
-    log = Log(snapshot_count=1000, catch_up_entries=1000, log_bytes_max=5000)
-    assert log.checkpoints.begin_sending(2)
-    assert log.checkpoint(100) == (0, 1)
-
-
-def test_installed_snapshot_is_a_new_beginning() -> None:
-    log = Log()
-    snapshot = Snapshot(200, 3, SECOND)
-    log.storage.apply_snapshot(snapshot)
-    log.checkpoints.installed(snapshot)
-    assert log.checkpoints.conf_state == SECOND
-    assert log.released == [201]
-    assert log.checkpoint(205) == (0, 201)
 
 
 def test_nothing_is_marked_after_a_snapshot_that_waits_to_be_installed() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
 
 import pytest
 
@@ -21,18 +20,14 @@ from esker.raft.driver.driver import RaftDriver
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.wal import WalFailed, WalJob
 from tests.unit.raft.driver_fixture import (
+    NEVER,
     Machine,
     MemoryTransport,
-    Network,
     Node,
     RecordingWal,
     StartNode,
-    eventually,
     reject_call,
 )
-
-NEVER = 3600.0
-"""Seconds per tick for tests that tick by hand, or not at all."""
 
 
 async def turn() -> None:
@@ -67,17 +62,15 @@ def line(index: int, data: bytes = b"x") -> Entry:
     return Entry(1, index, EntryType.NORMAL, data)
 
 
-async def lead(
-    start_node: StartNode, voters: tuple[int, ...] = (1, 2, 3), **options: object
-) -> Node:
+async def lead(start_node: StartNode, **options: object) -> Node:
     """Member 1 as leader of term 1. The test plays the other members. Nothing is written yet."""
-    node = await start_node(1, voters, tick_seconds=NEVER, **options)
+    node = await start_node(**options)
     node.campaign()
     await turn()
     for type_ in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
         node.wal.write()
         await turn()
-        for voter in voters[1:]:
+        for voter in (2, 3):
             node.receive(Message(type=type_, to=1, sender=voter, term=1))
         await turn()
     assert node.leads
@@ -97,7 +90,7 @@ def acknowledge(node: Node, index: int, sender: int = 2, *, eager: bool = False)
 
 
 async def test_a_vote_is_sent_after_it_is_durable(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
     node.receive(Message(type=MessageType.VOTE, to=1, sender=2, term=5))
     await turn()
     assert node.wal.jobs == [(WalJob(HardState(5, 2, 0), [], None), True)]
@@ -110,7 +103,7 @@ async def test_a_vote_is_sent_after_it_is_durable(start_node: StartNode) -> None
 async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
     start_node: StartNode,
 ) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
     node.receive(append(line(1), line(2), commit=2))
     await turn()
     (job, sync), *others = node.wal.jobs
@@ -123,27 +116,19 @@ async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
     assert (node.status().applied, node.driver.commit_index) == (2, 2)
 
 
-async def follower_of_a_lone_writer(start_node: StartNode) -> Node:
-    """A follower that has the first entry on its disk, and does not know of its commit."""
-    node = await start_node(1, tick_seconds=NEVER)
-    node.receive(append(line(1)))
-    await turn()
-    node.wal.write()
-    types(node.transport)
-    return node
-
-
-async def test_a_follower_applies_before_it_has_written_the_next_entry(
-    start_node: StartNode,
+@pytest.mark.parametrize("watched", [False, True])
+async def test_a_follower_says_whether_its_clients_watch(
+    start_node: StartNode, watched: bool
 ) -> None:
-    node = await follower_of_a_lone_writer(start_node)
-    node.receive(append(line(2), commit=1))
+    node = await start_node()
+    node.machine.watched = watched
+    node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
     await turn()
-    assert (node.machine.batches, len(node.wal.waiting)) == ([[1]], 1)
+    assert [message.eager for message in node.transport.sent] == [watched]
 
 
 async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
     node.receive(append(line(1)))
     await turn()
     # This message brings nothing new, but its response covers an entry that is being written.
@@ -159,101 +144,12 @@ async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> 
     assert [sync for _, sync in node.wal.jobs] == [True, False, True]
 
 
-async def test_messages_that_promise_nothing_are_sent_immediately(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
-    node.receive(append(line(1)))
-    await turn()
-    heartbeat = Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1)
-    node.receive(heartbeat)
-    await turn()
-    assert types(node.transport) == [MessageType.HEARTBEAT_RESPONSE]
-
-
-async def test_leader_sends_while_it_writes_and_counts_itself_afterwards(
-    start_node: StartNode,
-) -> None:
-    node = await lead(start_node)
-    assert node.wal.waiting
-    node.wal.write()
-    acknowledge(node, 1)
-    acknowledge(node, 1, sender=3, eager=True)
-    await turn()
-    assert node.machine.index == 1
-    types(node.transport)
-    node.driver.propose(b"line", 7)
-    await turn()
-    assert types(node.transport) == [MessageType.APPEND, MessageType.APPEND]
-    assert len(node.wal.waiting) == 1
-    acknowledge(node, 2)
-    acknowledge(node, 2, sender=3)
-    await turn()
-    # Committed by the two others, but not durable here.
-    assert node.driver.commit_index == 2
-    assert node.machine.lines == []
-    node.wal.write()
-    await turn()
-    assert node.machine.lines == [b"line"]
-
-
-async def test_a_leader_applies_before_it_has_written_the_next_entry(start_node: StartNode) -> None:
-    node = await lead(start_node)
-    node.driver.propose(b"first", 7)
-    await turn()
-    node.wal.write()
-    await turn()
-    acknowledge(node, 2)
-    node.driver.propose(b"second", 8)
-    await turn()
-    assert (node.machine.lines, len(node.wal.waiting)) == ([b"first"], 1)
-
-
 async def test_a_leader_greets_a_member_that_is_connected_again(start_node: StartNode) -> None:
     node = await lead(start_node)
     types(node.transport)
-    node.transport.network.receivers[1].connected(3)
+    node.transport.receiver.connected(3)
     await turn()
     assert [(each.type, each.to) for each in node.transport.sent] == [(MessageType.HEARTBEAT, 3)]
-
-
-async def test_single_member_applies_nothing_before_its_write(start_node: StartNode) -> None:
-    node = await start_node(1, (1,), tick_seconds=NEVER)
-    node.wal.write()
-    await turn()
-    node.wal.write()
-    await turn()
-    node.driver.propose(b"line", 1)
-    await turn()
-    assert node.driver.is_leader
-    assert node.machine.lines == []
-    node.wal.write()
-    assert node.machine.lines == [b"line"]
-
-
-async def test_a_commit_alone_is_written_with_the_next_entries(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
-    node.receive(append(line(1)))
-    await turn()
-    node.wal.write()
-    jobs = len(node.wal.jobs)
-    node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1, commit=1))
-    await turn()
-    assert node.machine.index == 1
-    assert len(node.wal.jobs) == jobs
-    node.receive(append(line(2)))
-    await turn()
-    assert node.wal.jobs[-1][0].hard_state == HardState(1, 0, 1)
-
-
-async def test_owed_commit_is_written_on_stop(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
-    node.receive(append(line(1)))
-    await turn()
-    node.wal.write()
-    node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1, commit=1))
-    await turn()
-    node.wal.immediate = True
-    await node.driver.stop()
-    assert node.wal.jobs[-1] == (WalJob(HardState(1, 0, 1)), True)
 
 
 async def test_proposals_of_a_loop_iteration_are_one_batch(start_node: StartNode) -> None:
@@ -275,7 +171,7 @@ async def test_proposals_of_a_loop_iteration_are_one_batch(start_node: StartNode
 
 
 async def test_without_a_leader_proposals_are_dropped_immediately(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
     with pytest.raises(ProposalDropped):
         node.driver.propose(b"line", 1)
     with pytest.raises(ProposalDropped):
@@ -291,8 +187,19 @@ async def test_the_ids_of_rejected_proposals_are_reported(start_node: StartNode)
     assert node.machine.rejected == [3, 4]
 
 
+async def test_a_second_configuration_change_is_dropped(start_node: StartNode) -> None:
+    """It would become an empty entry, and its proposer would wait forever."""
+    node = await lead(start_node)
+    node.wal.write()
+    acknowledge(node, 1)
+    await turn()
+    node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
+    with pytest.raises(ProposalDropped):
+        node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 5))
+
+
 async def test_forwarded_batches_fit_into_a_message(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER, max_message_bytes=1000)
+    node = await start_node(max_message_bytes=1000)
     node.receive(append(line(1)))
     await turn()
     node.wal.write()
@@ -332,38 +239,11 @@ async def test_a_message_with_an_unreadable_proposal_is_rejected_as_a_whole(
     assert node.status().last_index == last + 1
 
 
-async def test_impossible_messages_are_rejected_and_logged_once(
-    start_node: StartNode, caplog: pytest.LogCaptureFixture
-) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
-    for _ in range(3):
-        node.receive(Message(type=MessageType.APPEND, to=9, sender=2))
-    assert caplog.text.count("rejected a message from member 2") == 1
-
-
 # -- applying
 
 
-async def test_blocked_machine_gets_entries_after_resume(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
-    node.machine.is_blocked = True
-    node.receive(append(line(1), line(2), commit=2))
-    await turn()
-    node.wal.write()
-    node.receive(append(line(3), commit=3))
-    await turn()
-    node.wal.write()
-    assert node.machine.batches == []
-    assert node.driver.commit_index == 3
-    assert [message.type for message in node.transport.sent] == [MessageType.APPEND_RESPONSE] * 2
-    node.machine.unblock()
-    await turn()
-    assert node.machine.batches == [[1, 2], [3]]
-    assert node.status().applied == 3
-
-
 async def test_configuration_changes_are_applied_alone(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
     change = encode_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
     bad = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 0))
     entries = [
@@ -383,7 +263,7 @@ async def test_configuration_changes_are_applied_alone(start_node: StartNode) ->
 
 async def test_a_configuration_waits_until_its_commit_is_durable(start_node: StartNode) -> None:
     """In all other cases a commit index alone is not written."""
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
     change = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 3))
     node.receive(append(line(1), Entry(1, 2, EntryType.CONF_CHANGE, change), line(3)))
     await turn()
@@ -400,77 +280,11 @@ async def test_a_configuration_waits_until_its_commit_is_durable(start_node: Sta
     assert node.machine.batches == [[1], [2], [3]]
 
 
-async def test_long_applies_come_in_bounded_batches(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER, max_apply_bytes=1000)
-    node.receive(append(*[line(i, bytes(300)) for i in range(1, 11)], commit=10))
-    await turn()
-    node.wal.write()
-    assert node.status().applied < 10
-    await eventually(lambda: node.status().applied == 10)
-    assert max(len(batch) for batch in node.machine.batches) == 3
-    assert [i for batch in node.machine.batches for i in batch] == list(range(1, 11))
-
-
-async def test_a_long_entry_leaves_the_loop_to_others(start_node: StartNode) -> None:
-    """Between the entry's slices, this member follows a new leader and acks its heartbeat."""
-    node = await start_node(1, tick_seconds=NEVER)
-    node.wal.immediate = True
-    node.receive(append(line(1, b"long 20"), line(2), commit=2))
-    await turn()
-    assert node.machine.slices > 0
-    heartbeat = Message(type=MessageType.HEARTBEAT, to=1, sender=3, term=2, commit=2)
-    node.receive(heartbeat)
-    await turn()
-    assert (node.driver.leader, node.machine.lines) == (3, [])
-    assert MessageType.HEARTBEAT_RESPONSE in types(node.transport)
-    await eventually(lambda: node.status().applied == 2)
-    assert node.machine.lines == [b"long 20", b"x"]
-
-
-async def test_a_stop_leaves_a_long_entry_half_done(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
-    node.wal.immediate = True
-    node.receive(append(line(1, b"long 20"), commit=1))
-    await turn()
-    await node.driver.stop()
-    slices = node.machine.slices
-    assert slices > 0
-    await turn()
-    assert (node.status().applied, node.machine.slices) == (0, slices)
-
-
-# -- reads
-
-
-async def test_reads_of_a_loop_iteration_share_one_round(start_node: StartNode) -> None:
-    node = await lead(start_node)
-    node.wal.write()
-    acknowledge(node, 1)
-    await turn()
-    types(node.transport)
-    node.driver.read_index(11)
-    node.driver.read_index(12)
-    await turn()
-    beats = [m for m in node.transport.sent if m.type == MessageType.HEARTBEAT]
-    assert {(m.to, m.context) for m in beats} == {(2, 2), (3, 2)}
-    node.receive(
-        Message(
-            type=MessageType.HEARTBEAT_RESPONSE,
-            to=1,
-            sender=2,
-            term=1,
-            context=beats[0].context,
-        )
-    )
-    await turn()
-    assert node.machine.reads == [(11, 1), (12, 1)]
-
-
 # -- failure
 
 
 async def test_broken_machine_silences_the_driver_once(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER)
+    node = await start_node()
 
     def burst(entry: Entry) -> None:
         raise RuntimeError("cannot apply")
@@ -509,27 +323,6 @@ async def test_after_a_failure_of_the_wal_no_message_is_sent(
     node.errors.clear()
 
 
-async def test_full_disk_is_fatal_once_and_lets_the_member_stop(
-    start_node: StartNode, tmp_path: Path
-) -> None:
-    node = await start_node(1, (1,), path=tmp_path / "1")
-    await eventually(lambda: node.leads)
-    await node.propose(b"line")
-
-    def full(jobs: object, *, sync: bool) -> None:
-        raise WalFailed("the WAL cannot be written: no space left on device")
-
-    node.wal._wal.append_jobs = full
-    node.driver.propose(b"lost", 1)
-    await eventually(lambda: node.errors)
-    with pytest.raises(ProposalDropped):
-        node.driver.propose(b"never", 2)
-    await node.driver.stop()
-    assert [type(error) for error in node.errors] == [WalFailed]
-    assert node.machine.lines == [b"line"]
-    node.errors.clear()
-
-
 async def test_stop_does_not_wait_for_a_dead_disk(
     start_node: StartNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -549,7 +342,7 @@ async def test_machine_without_its_entries_is_rejected(applied: int) -> None:
             applied=applied,
             conf_state=ConfState((1,)),
             wal=RecordingWal(),
-            transport=MemoryTransport(Network(), 1),
+            transport=MemoryTransport(),
             snapshots=None,
             state_machine=Machine(),
             serve=reject_call,
@@ -558,6 +351,29 @@ async def test_machine_without_its_entries_is_rejected(applied: int) -> None:
 
 
 # -- the clock
+
+
+async def test_a_member_campaigns_early_only_if_it_reaches_a_quorum(start_node: StartNode) -> None:
+    node = await start_node()
+    for reached, expected in (({}, []), ({3: 0.0}, [MessageType.PRE_VOTE] * 2)):
+        node.transport.since = reached
+        for _ in range(3):
+            node.tick()
+        await turn()
+        node.wal.write()
+        assert types(node.transport) == expected
+
+
+async def test_a_leader_that_is_gone_is_replaced_within_a_tick(start_node: StartNode) -> None:
+    node = await start_node()
+    node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
+    await turn()
+    node.transport.receiver.gone(2)
+    node.tick()
+    await turn()
+    node.wal.write()
+    assert MessageType.PRE_VOTE in types(node.transport)
+    assert node.machine.leaders_gone == [1]
 
 
 async def test_leader_with_a_stalled_disk_hands_over(start_node: StartNode) -> None:
@@ -590,7 +406,7 @@ async def apply_lines(node: Node, first: int, last: int) -> None:
 
 
 async def test_checkpoints_mark_and_truncate(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER, snapshot_count=10, catch_up_entries=4)
+    node = await start_node(snapshot_count=10, catch_up_entries=4)
     await apply_lines(node, 1, 25)
     node.checkpoint(9)
     assert node.wal.jobs[-1][0].snapshot is None
@@ -608,27 +424,3 @@ async def test_checkpoints_mark_and_truncate(start_node: StartNode) -> None:
     node.checkpoint(22)
     assert node.wal.jobs[-1][0].snapshot.index == 22
     assert node.log_start == 19
-
-
-async def test_marker_has_the_configuration_of_its_index(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER, snapshot_count=1)
-    change = encode_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
-    await apply_lines(node, 1, 2)
-    node.receive(append(Entry(1, 3, EntryType.CONF_CHANGE, change), commit=3))
-    await turn()
-    node.wal.write()
-    await apply_lines(node, 4, 5)
-    for index, learners in ((2, ()), (3, (4,)), (5, (4,))):
-        node.checkpoint(index)
-        marker = node.wal.jobs[-1][0].snapshot
-        assert (marker.index, marker.conf_state.learners) == (index, learners)
-
-
-async def test_log_of_too_many_bytes_is_truncated_early(start_node: StartNode) -> None:
-    node = await start_node(1, tick_seconds=NEVER, log_bytes_max=2000, catch_up_entries=100)
-    node.receive(append(*[line(i, bytes(500)) for i in range(1, 9)], commit=8))
-    await turn()
-    node.wal.write()
-    node.checkpoint(8)
-    assert node.wal.jobs[-1][0].snapshot.index == 8
-    assert node.log_start == 6

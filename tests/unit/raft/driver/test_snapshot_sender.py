@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +16,7 @@ from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.net.transport import SnapshotSource
-from tests.unit.raft.driver_fixture import Copy, eventually
+from tests.unit.raft.driver_fixture import eventually
 
 NAMED = Message(type=MessageType.SNAPSHOT, to=2, sender=1, term=3, snapshot=Snapshot(5, 2))
 
@@ -24,7 +25,7 @@ class Bench:
     """A sender whose state machine, transport and core are this object."""
 
     def __init__(self) -> None:
-        self.copies: list[Copy] = []
+        self.copies: list[Mock] = []
         self.sent: list[tuple[Message, SnapshotSource]] = []
         self.reports: list[tuple[int, bool]] = []
         self.term = 3
@@ -40,10 +41,10 @@ class Bench:
     def snapshot_context(self, index: int) -> bytes:
         return b"%d" % index
 
-    async def open_snapshot(self) -> Copy:
+    async def open_snapshot(self) -> Mock:
         if not self.possible:
             raise OSError(28, "No space left on device")
-        self.copies.append(Copy(Snapshot(9, 3), [b"line"]))
+        self.copies.append(Mock(snapshot=Snapshot(9, 3)))
         return self.copies[-1]
 
     def can_read_snapshot(self, member: int) -> bool:
@@ -67,7 +68,7 @@ async def test_a_copy_is_sent_under_its_own_name() -> None:
     (message, source), *others = bench.sent
     assert (message.snapshot, message.term, others) == (Snapshot(9, 3, context=b"9"), 3, [])
     assert source is bench.copies[0]
-    assert not bench.copies[0].closed
+    assert not source.close.called
     # Until the transport reports the end, this member gets no second one.
     assert bench.reports == []
     bench.sender.send(NAMED)
@@ -93,7 +94,7 @@ async def test_a_copy_for_a_past_leadership_is_closed() -> None:
     bench.sender.send(NAMED)
     await eventually(lambda: bench.reports)
     assert (bench.sent, bench.reports) == ([], [(2, False)])
-    assert bench.copies[0].closed
+    assert bench.copies[0].close.called
     assert bench.checkpoints.begin_sending(2)
 
 

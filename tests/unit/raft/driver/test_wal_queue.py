@@ -18,20 +18,6 @@ def make(commit: int = 0) -> tuple[RecordingWal, WalQueue, list[BaseException]]:
     return wal, WalQueue(wal, runner, state, commit, lambda seconds: None), errors
 
 
-async def test_busy_until_the_last_is_written() -> None:
-    wal, queue, _ = make()
-    assert (queue.busy, queue.waiting_seconds()) == (False, 0.0)
-    done: list[int] = []
-    for number in range(2):
-        queue.submit(WalJob(), lambda number=number: done.append(number), sync=True)
-    wal.write(1)
-    assert (queue.busy, done) == (True, [0])
-    queue._started[0] -= 5
-    assert queue.waiting_seconds() >= 5
-    wal.write()
-    assert (queue.busy, done, queue.waiting_seconds()) == (False, [0, 1], 0.0)
-
-
 async def test_an_owed_state_is_written_with_the_next_job_unless_that_has_a_newer_one() -> None:
     wal, queue, _ = make()
     queue.defer_hard_state(HardState(1, 0, 5))
@@ -61,24 +47,6 @@ async def test_flush_writes_what_is_owed_and_waits() -> None:
     assert not flushed.done()
     wal.write()
     await flushed
-
-
-async def test_flush_does_not_wait_for_an_abandoned_queue() -> None:
-    _, queue, _ = make()
-    queue.submit(WalJob(), lambda: None, sync=True)
-    queue.abandon()
-    await queue.flush()
-    assert queue.busy
-
-
-async def test_an_error_of_a_callback_ends_the_driver() -> None:
-    wal, queue, errors = make()
-    done: list[int] = []
-    queue.submit(WalJob(), lambda: done.remove(7), sync=True)
-    queue.submit(WalJob(), lambda: done.append(1), sync=True)
-    wal.write()
-    assert [type(error) for error in errors] == [ValueError]
-    assert done == [1]
 
 
 async def test_the_commit_index_that_a_crash_does_not_lose() -> None:

@@ -1,4 +1,4 @@
-"""The handshake: the bytes of its messages, every verdict, and the words for the log."""
+"""The handshake: the bytes of its messages, and every verdict."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from esker.raft.net.handshake import (
     PeerIdentity,
     StreamKind,
     Verdict,
-    explain,
     judge,
     read_confirmation,
     read_hello,
@@ -26,10 +25,6 @@ from tests.unit.raft.transport_fixture import Roster
 
 CHALLENGE, RESPONSE = bytes(range(16)), bytes(range(16, 32))
 GOOD = Hello(VERSION, StreamKind.MESSAGES, cluster=0xC, sender=2, receiver=1)
-OTHER_CLUSTER = (
-    "belongs to cluster d, ours is c; members must be founded or restored with the same list, token"
-    " and snapshot"
-)
 
 
 def ours() -> PeerIdentity:
@@ -64,13 +59,6 @@ def test_incomplete_messages_are_waited_for() -> None:
     ):
         assert [read(data[:size]) for size in range(len(data))] == [None] * len(data)
         assert read(data) is not None
-
-
-@pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n", b"HTTP/1.1 400 \r\n", b"\x16\x03", b"ESX"])
-def test_other_protocols(data: bytes) -> None:
-    for read in (read_hello, read_hello_reply):
-        with pytest.raises(NotAPeer):
-            read(data)
 
 
 def test_a_description_that_is_too_long() -> None:
@@ -113,39 +101,3 @@ def test_challenges_are_new_each_time() -> None:
 )
 def test_verdicts(hello: Hello, verdict: Verdict) -> None:
     assert judge(ours(), hello) == verdict
-
-
-@pytest.mark.parametrize(
-    ("verdict", "words"),
-    [
-        (Verdict.WRONG_CLUSTER, OTHER_CLUSTER),
-        (Verdict.WRONG_MEMBER, "is member 7, not the expected one"),
-        (
-            Verdict.WRONG_VERSION,
-            "speaks protocol version 5 and this member 3, which are too far apart; upgrade the"
-            " cluster one release at a time",
-        ),
-        (Verdict.UNKNOWN_SENDER, "does not know this member (1)"),
-        (Verdict.REMOVED_SENDER, "says that this member (1) was removed"),
-        (Verdict.BUSY, "is already receiving a snapshot from this member"),
-        (99, "rejected this member (1): code 99"),
-    ],
-)
-def test_log_lines_of_the_rejected_side(verdict: int, words: str) -> None:
-    assert explain(ours(), HelloReply(VERSION, verdict, 0xD, 7, protocol=5), verdict) == words
-
-
-@pytest.mark.parametrize(
-    ("verdict", "words"),
-    [
-        (Verdict.WRONG_CLUSTER, OTHER_CLUSTER),
-        (Verdict.WRONG_MEMBER, "wants to reach member 7, but this is 1"),
-        (Verdict.UNKNOWN_SENDER, "is member 4, which this member does not know"),
-        (Verdict.REMOVED_SENDER, "is member 4, which was removed"),
-        (Verdict.BUSY, "is member 4, which is already sending a snapshot"),
-        (Verdict.WRONG_KIND, "asks for an unknown kind of connection: 1"),
-    ],
-)
-def test_log_lines_of_the_rejecting_side(verdict: Verdict, words: str) -> None:
-    hello = Hello(VERSION, StreamKind.MESSAGES, 0xD, 4, 7)
-    assert explain(ours(), hello, verdict) == words

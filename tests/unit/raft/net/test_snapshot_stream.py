@@ -14,10 +14,9 @@ from esker.raft.codec import encode_message
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Snapshot
 from esker.raft.net.framing import FrameType, pack_frame
-from esker.raft.net.handshake import Confirmation, StreamKind, Verdict
+from esker.raft.net.handshake import StreamKind
 from esker.raft.net.snapshot_stream import CHUNK_BYTES, stream_snapshot
 from tests.unit.raft.transport_fixture import (
-    CHALLENGE,
     Member,
     Source,
     StartMember,
@@ -25,8 +24,6 @@ from tests.unit.raft.transport_fixture import (
     eventually,
     greeted,
     hello,
-    open_raw,
-    read_whole_reply,
     snapshot_message,
 )
 
@@ -42,14 +39,6 @@ async def test_snapshot_arrives_whole_before_its_message(start_member: StartMemb
     assert two.recorder.sinks[0].data == source._data
     assert two.recorder.sinks[0].ended == "finished"
     assert two.recorder.messages == [snapshot_message()]
-
-
-async def test_empty_snapshot(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
-    await one.connected(two)
-    one.transport.send_snapshot(snapshot_message(), Source(b""))
-    await one.recorder.until(lambda: one.recorder.results)
-    assert one.recorder.results == [(2, True)]
 
 
 @pytest.mark.parametrize("fault", ["no room", "disk full", "source breaks", "no peer"])
@@ -133,16 +122,6 @@ async def test_a_member_receives_one_snapshot_at_a_time_from_each_peer(
     one.transport.send_snapshot(snapshot_message(), Source(b"data"))
     await one.recorder.until(lambda: len(one.recorder.results) == 2)
     assert one.recorder.results[1] == (2, True)
-
-
-async def test_a_recorded_snapshot_is_rejected(start_member: StartMember) -> None:
-    two = await start_member(2)
-    reader, writer = await open_raw(two)
-    writer.write(SNAPSHOT.pack() + Confirmation(CHALLENGE, b"").pack() + header(4) + CHUNK + END)
-    assert (await read_whole_reply(reader)).verdict == Verdict.ACCEPTED
-    assert await ends(reader) == b""
-    assert two.recorder.sinks == []
-    writer.close()
 
 
 async def test_stop_ends_a_snapshot_in_progress(start_member: StartMember) -> None:

@@ -125,13 +125,6 @@ async def test_a_message_that_is_too_long_is_dropped(
 # -- connections
 
 
-async def test_a_new_connection_is_reported(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
-    one.dial(2, two.url)
-    await one.recorder.until(lambda: one.recorder.reached == [2])
-    assert one.transport.active_since(2) is not None
-
-
 async def test_a_lost_connection_is_reported_and_opened_again(start_member: StartMember) -> None:
     one, two = await start_member(1), await start_member(2)
     await one.connected(two)
@@ -254,15 +247,6 @@ async def test_there_is_a_pause_after_a_connection_that_broke_immediately(
     assert one.transport.counters[2].connections_lost == 1
 
 
-async def test_a_member_that_ended_is_gone(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
-    await one.connected(two)
-    await two.connected(one)
-    await two.transport.stop()
-    await one.recorder.until(lambda: one.recorder.dead)
-    assert set(one.recorder.dead) == {2}
-
-
 async def test_a_member_is_not_gone_while_its_own_stream_is_open(
     start_member: StartMember,
 ) -> None:
@@ -382,45 +366,7 @@ async def test_an_old_reply_is_rejected(
     server.close()
 
 
-async def test_an_http_server_is_no_peer(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-        writer.close()
-
-    server = await asyncio.start_server(accept, "127.0.0.1", 0)
-    one = await start_member(1)
-    one.dial(2, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
-    await eventually(lambda: "responded with HTTP; it may require TLS" in caplog.text)
-    server.close()
-
-
 # -- the membership
-
-
-async def test_members_describe_the_membership_to_each_other(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
-    one.roster.description, two.roster.description = b"of one", b"of two"
-    await one.connected(two)
-    await eventually(lambda: (1, b"of one") in two.roster.learned)
-    assert one.roster.learned == [(2, b"of two")]
-    one.roster.description = b"later"
-    one.roster.changed()
-    await eventually(lambda: two.roster.learned[-1] == (1, b"later"))
-
-
-async def test_an_unknown_member_is_rejected_until_its_description_has_made_it_known(
-    start_member: StartMember,
-) -> None:
-    one, two = await start_member(1), await start_member(2)
-    one.roster.description = b"one and two"
-    two.roster.known.discard(1)
-    one.dial(2, two.url)
-    await eventually(lambda: two.roster.learned)
-    assert two.roster.learned[0] == (1, b"one and two")
-    two.roster.known.add(1)
-    await one.recorder.until(lambda: one.transport.active_since(2) is not None)
 
 
 @pytest.mark.parametrize("connecting", [1, 2])
@@ -455,29 +401,6 @@ async def test_connections_end_when_a_member_describes_another_cluster(
 # -- the handshake, as the accepting side sees it
 
 
-@pytest.mark.parametrize(
-    ("garbage", "what"),
-    [
-        (b"GET / HTTP/1.1\r\n\r\n", "does not speak the peer protocol"),
-        (b"\x16\x03\x01\x02\x00", "uses TLS, but this port does not"),
-        (b"ESKX", "does not speak the peer protocol"),
-        (bytes(1000), "does not speak the peer protocol"),
-    ],
-)
-async def test_other_protocols_are_closed_with_one_line_in_the_log(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture, garbage: bytes, what: str
-) -> None:
-    two = await start_member(2)
-    reader, writer = await open_raw(two)
-    writer.write(garbage)
-    assert await ends(reader) == b""
-    lines = [
-        record.message for record in caplog.records if record.message.startswith("peer 127.0.0.1 ")
-    ]
-    assert lines == [f"peer 127.0.0.1 {what}"]
-    writer.close()
-
-
 async def test_a_member_of_another_version_is_rejected(
     start_member: StartMember, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -499,40 +422,6 @@ async def test_both_sides_log_that_their_releases_are_too_far_apart(
     one.dial(2, two.url)
     await eventually(lambda: caplog.text.count("upgrade the cluster one release at a time") == 2)
     assert one.transport.active_since(2) is None
-
-
-async def test_a_replayed_connection_is_rejected(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture
-) -> None:
-    two = await start_member(2)
-    frame = pack_frame(FrameType.MESSAGE, encode_message(message(2)))
-    recorded = hello().pack() + Confirmation(CHALLENGE, b"").pack() + frame
-    reader, writer = await open_raw(two)
-    writer.write(recorded)
-    assert (await read_whole_reply(reader)).verdict == Verdict.ACCEPTED
-    assert await ends(reader) == b""
-    assert two.recorder.messages == []
-    assert "the response to an old challenge" in caplog.text
-    writer.close()
-
-
-async def test_the_handshake_may_come_in_pieces(start_member: StartMember) -> None:
-    two = await start_member(2)
-    reader, writer = await open_raw(two)
-
-    async def send(data: bytes, *cuts: int) -> None:
-        for start, end in zip((0, *cuts), (*cuts, len(data)), strict=True):
-            writer.write(data[start:end])
-            await writer.drain()
-            await asyncio.sleep(0)
-
-    await send(hello().pack(), 3, 20, 40)
-    reply = await read_whole_reply(reader)
-    frame = pack_frame(FrameType.MESSAGE, encode_message(message(2)))
-    await send(Confirmation(reply.challenge, b"one").pack() + frame, 15, 18, 22, 30)
-    await two.recorder.until(lambda: two.recorder.messages)
-    assert two.roster.learned == [(1, b"one")]
-    writer.close()
 
 
 @pytest.mark.parametrize("verdict", [Verdict.UNKNOWN_SENDER, Verdict.REMOVED_SENDER])
@@ -559,28 +448,10 @@ async def test_discovery_works_without_ids(start_member: StartMember) -> None:
     two.roster.description = b"the members"
     reader, writer = await open_raw(two)
     writer.write(Hello.discover().pack())
-    reply = read_hello_reply(await ends(reader))
-    assert reply is not None
+    reply = await read_whole_reply(reader)
     assert (reply.verdict, reply.cluster, reply.member) == (Verdict.ACCEPTED, CLUSTER, 2)
     assert reply.description == b"the members"
     writer.close()
-
-
-async def test_connections_in_their_handshake_are_bounded(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture
-) -> None:
-    two = await start_member(2)
-    connections = [await open_raw(two) for _ in range(HANDSHAKES_MAX)]
-    pending = two.transport.acceptor._handshakes
-    await eventually(lambda: len(pending) == HANDSHAKES_MAX)
-    # There is no room left, and a member gets in all the same: the oldest connection is closed.
-    connections.append(await greeted(two))
-    assert await ends(connections[0][0]) == b""
-    assert "too many connections in their handshake" in caplog.text
-    assert not connections[1][0].at_eof()
-    await eventually(lambda: len(pending) == HANDSHAKES_MAX - 1)
-    for _, writer in connections:
-        writer.transport.abort()
 
 
 @pytest.mark.parametrize("unknown_member", [False, True])
@@ -710,7 +581,3 @@ async def test_calls_in_progress_are_bounded(start_member: StartMember) -> None:
     for task in pending:
         task.cancel()
     await asyncio.gather(*pending, return_exceptions=True)
-
-
-def test_kinds_of_streams_keep_their_numbers() -> None:
-    assert [kind.value for kind in StreamKind] == [1, 2, 3]

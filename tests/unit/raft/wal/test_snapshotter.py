@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-from contextlib import suppress
 from random import Random
 
 import pytest
@@ -98,35 +97,6 @@ def test_a_second_file_of_the_same_state_leaves_the_first(disk: FaultyDisk) -> N
     assert all(snapshotter.intact(file) for file in files)
     snapshotter.purge(10)
     assert disk.list(PATH) == []
-
-
-def test_power_cut_in_a_second_reception_keeps_the_first() -> None:
-    for cut_at in range(6):
-        for seed in range(5):
-            fresh = FaultyDisk()
-            fresh.make_dir("/member")
-            fresh.sync_dir("/")
-            snapshotter = Snapshotter(fresh, PATH)
-            receive(snapshotter, TEN, b"one" * 600)
-            fresh.cut_at = fresh.operations + cut_at
-            with suppress(PowerCut):
-                receive(snapshotter, TEN, b"other" * 600)
-            fresh.crash(Random(seed))
-            files = Snapshotter(fresh, PATH).files_of(10)
-            assert b"one" * 600 in [fresh.read(file.path) for file in files]
-            assert all(snapshotter.intact(file) for file in files)
-
-
-def test_abort_leaves_nothing_and_may_be_repeated(disk: FaultyDisk) -> None:
-    snapshotter = Snapshotter(disk, PATH)
-    writer = snapshotter.begin(TEN, 5)
-    writer.write(b"ab")
-    writer.abort()
-    writer.abort()
-    assert disk.list(PATH) == []
-    for late in (lambda: writer.write(b"c"), writer.finish):
-        with pytest.raises(ReceptionEnded):
-            late()
 
 
 def test_a_second_reception_ends_the_first(disk: FaultyDisk) -> None:

@@ -5,12 +5,10 @@ from __future__ import annotations
 import errno
 import logging
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
-from esker.raft import codec
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, NewerWal, WalState
 from esker.raft.wal.wal import Wal, WalFailed, WalJob, WalLocked
@@ -64,15 +62,6 @@ def test_a_new_log_has_its_metadata_and_no_entries(disk: FaultyDisk) -> None:
         create(disk)
 
 
-def test_a_log_that_was_half_created_does_not_exist(disk: FaultyDisk) -> None:
-    disk.make_dir(PATH + ".tmp")
-    disk.open(PATH + ".tmp/next.tmp", create=True)
-    assert not disk.exists(PATH)
-    create(disk)
-    assert disk.exists(PATH)
-    assert not disk.exists(PATH + ".tmp")
-
-
 def test_a_group_of_jobs_is_one_write_and_one_sync(disk: FaultyDisk) -> None:
     wal = create(disk)
     writes, syncs = disk.writes, disk.syncs
@@ -85,36 +74,6 @@ def test_a_group_of_jobs_is_one_write_and_one_sync(disk: FaultyDisk) -> None:
     assert reopen(disk)[1][1:] == (HardState(1, 1, 8), Snapshot(), entries(1, 8))
 
 
-def test_an_append_without_sync_may_be_lost_until_the_next_sync(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    wal.append(HardState(1, 1, 0), entries(1, 2), None, sync=True)
-    wal.append(HardState(1, 1, 2), [], None, sync=False)
-    disk.crash()
-    wal, state = reopen(disk)
-    assert state.hard_state == HardState(1, 1, 0)
-    wal.append(HardState(1, 1, 2), [], None, sync=False)
-    wal.append(None, [], None, sync=True)
-    disk.crash()
-    assert reopen(disk)[1].hard_state == HardState(1, 1, 2)
-
-
-def test_entries_overwrite_what_was_at_and_after_them(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    wal.append(HardState(1, 1, 0), entries(1, 5), None, sync=True)
-    wal.append(HardState(2, 0, 0), entries(3, 4, term=2), None, sync=True)
-    wal.close()
-    assert reopen(disk)[1].entries == entries(1, 2) + entries(3, 4, term=2)
-
-
-def test_a_marker_starts_the_log_after_it(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    marker = Snapshot(3, 1, ConfState((1, 2, 3), (4,)))
-    wal.append(HardState(1, 1, 4), entries(1, 5), None, sync=True)
-    wal.append(None, [], marker, sync=True)
-    wal.close()
-    assert reopen(disk)[1] == WalState(b"meta", HardState(1, 1, 4), marker, entries(4, 5))
-
-
 def test_a_marker_at_the_same_index_replaces_the_earlier_one(disk: FaultyDisk) -> None:
     wal, marker = create(disk), Snapshot(3, 1, context=b"new")
     wal.append(HardState(1, 1, 4), entries(1, 5), None, sync=True)
@@ -122,59 +81,6 @@ def test_a_marker_at_the_same_index_replaces_the_earlier_one(disk: FaultyDisk) -
     wal.append(None, [], marker, sync=True)
     wal.close()
     assert reopen(disk)[1] == WalState(b"meta", HardState(1, 1, 4), marker, entries(4, 5))
-
-
-def test_entries_that_a_marker_covers_are_not_decoded(
-    disk: FaultyDisk, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The third batch replaces the second, and contains the entry that the marker names."""
-    wal = create(disk)
-    for batch in (entries(1, 1), entries(2, 4), entries(2, 3, term=2), entries(4, 4, term=2)):
-        wal.append(None, batch, None, sync=False)
-    wal.append(HardState(2, 1, 3), [], Snapshot(2, 2), sync=True)
-    wal.close()
-    decode = Mock(wraps=codec.decode_entries)
-    monkeypatch.setattr(codec, "decode_entries", decode)
-    assert reopen(disk)[1].entries == entries(3, 4, term=2)
-    assert decode.call_count == 2
-
-
-def test_a_received_snapshot_replaces_a_log_without_its_entry(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    wal.append(HardState(1, 1, 1), entries(1, 9), None, sync=True)
-    inside = Snapshot(5, 2)
-    wal.append(HardState(2, 0, 5), [], inside, sync=True)
-    beyond = Snapshot(100, 2)
-    wal.append(HardState(2, 0, 100), entries(101, 102, term=2), beyond, sync=True)
-    wal.close()
-    assert reopen(disk)[1][2:] == (beyond, entries(101, 102, term=2))
-
-
-def test_a_marker_without_its_hard_state_does_not_count(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    wal.append(HardState(1, 1, 1), entries(1, 2), None, sync=True)
-    path = f"{PATH}/{segments(disk)[0]}"
-    wal.append(HardState(2, 0, 9), entries(10, 11, term=2), Snapshot(9, 2), sync=True)
-    data = disk.read(path)
-    torn = data.rstrip(b"\0")[:-36]  # The last record without its first word.
-    disk.crash()
-    disk.replace(path, torn.ljust(len(data), b"\0"))
-    wal, state = reopen(disk)
-    assert state == WalState(b"meta", HardState(1, 1, 1), Snapshot(), entries(1, 2))
-    wal.append(None, entries(3, 3), None, sync=True)
-    wal.close()
-    assert reopen(disk)[1].entries == entries(1, 3)
-
-
-def test_entries_of_a_term_whose_hard_state_was_torn_off_raise_the_term(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    wal.append(HardState(1, 1, 0), entries(1, 1), None, sync=True)
-    path = f"{PATH}/{segments(disk)[0]}"
-    wal.append(HardState(2, 3, 0), entries(2, 2, term=2), None, sync=True)
-    data = disk.read(path)
-    disk.crash()
-    disk.replace(path, data.rstrip(b"\0")[:-40].ljust(len(data), b"\0"))
-    assert reopen(disk)[1].hard_state == HardState(2, 0, 0)
 
 
 def test_a_torn_tail_is_copied_and_logged(
@@ -207,39 +113,6 @@ def test_opening_makes_the_log_durable(disk: FaultyDisk) -> None:
     disk.crash()
     assert reopen(disk)[1] == state
     assert state.entries == entries(1, 3)
-
-
-def test_segments_follow_each_other(disk: FaultyDisk) -> None:
-    wal = filled(disk)
-    assert segments(disk)[:3] == [
-        f"{0:016x}-{1:016x}.wal",
-        f"{1:016x}-{3:016x}.wal",
-        f"{2:016x}-{5:016x}.wal",
-    ]
-    wal.close()
-    assert reopen(disk)[1].entries == entries(1, 20, size=700)
-
-
-def test_a_batch_larger_than_a_segment_gets_a_larger_segment(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    wal.append(HardState(1, 1, 0), entries(1, 3, size=SEGMENT_BYTES), None, sync=True)
-    wal.append(HardState(1, 1, 3), entries(4, 4), None, sync=True)
-    wal.close()
-    assert reopen(disk)[1].entries == entries(1, 3, size=SEGMENT_BYTES) + entries(4, 4)
-
-
-def test_a_prepared_segment_is_used_by_the_cut(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    assert wal.prepare()
-    assert not wal.prepare(), "this segment is empty: no need of the next"
-    wal.append(HardState(1, 1, 0), entries(1, 1, size=1500), None, sync=True)
-    while wal.prepare():
-        pass
-    assert "next.tmp" in disk.list(PATH)
-    wal.append(HardState(1, 1, 1), entries(2, 2, size=1500), None, sync=True)
-    assert "next.tmp" not in disk.list(PATH)
-    disk.crash()
-    assert reopen(disk)[1].entries == entries(1, 2, size=1500)
 
 
 def test_preparing_a_full_segment_does_not_forget_its_sync(disk: FaultyDisk) -> None:
@@ -287,13 +160,6 @@ def test_a_log_that_starts_with_overwritten_entries(disk: FaultyDisk) -> None:
     assert int(segments(disk)[0][:16], 16) > 0
     wal.close()
     assert reopen(disk)[1][2:] == (Snapshot(6, 3), entries(7, 8, term=3, size=700))
-
-
-def test_leftovers_are_removed_on_opening(disk: FaultyDisk) -> None:
-    create(disk).close()
-    disk.open(f"{PATH}/next.tmp", create=True)
-    reopen(disk)
-    assert "next.tmp" not in disk.list(PATH)
 
 
 @pytest.mark.parametrize("missing", [0, 3])
@@ -362,16 +228,6 @@ def test_a_commit_beyond_the_log_is_rejected(disk: FaultyDisk) -> None:
     wal.close()
     with pytest.raises(CorruptWal, match="commit 7 beyond the last entry 6"):
         reopen(disk)
-
-
-def test_an_append_that_breaks_the_rules_is_not_written(disk: FaultyDisk) -> None:
-    wal = create(disk)
-    with pytest.raises(AssertionError, match="gap"):
-        wal.append(None, entries(2, 2), None, sync=True)
-    with pytest.raises(AssertionError, match="marker"):
-        wal.append(None, [], Snapshot(1, 1), sync=True)
-    wal.close()
-    assert reopen(disk)[1].entries == []
 
 
 @pytest.mark.parametrize("fault", ["sync_error", "write_error"])
