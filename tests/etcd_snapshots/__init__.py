@@ -10,18 +10,17 @@ kubernetes-controllers-3.6
                 two field managers fight over the replicas of Deployment shop/web, a controller
                 rewrites Application gitops/shop, Helm keeps 40 releases, 7 Leases are renewed, and
                 the password in Secret shop/db changes once
-kube-healthy    Kubernetes 1.34 with its controllers: 120 Pods and a Helm release, compacted
-kube-flapping   the same cluster, after the readiness of 12 Pods of shop/checkout flapped
+kube-flapping   kube-healthy, after the readiness of 12 Pods of shop/checkout flapped
 kube-cbor       a kopf operator with a timer; its custom resources are stored as CBOR
-patroni-healthy Patroni 4.1 with two PostgreSQL servers, never compacted
 
-The other files are healthy or have planted causes. `tests/cluster/space_stories` describes and
-records them.
+The other files are healthy or have planted causes. `stories.toml` describes them, and commit
+e7bb3e32 has the programs that recorded most of them, in `tests/cluster/space_stories`.
 """
 
 from __future__ import annotations
 
 import lzma
+import tomllib
 from pathlib import Path
 
 from esker.node.storage.etcd_files.convert import append_digest, to_esker
@@ -34,6 +33,7 @@ HASH_KV = {
     "kubernetes-3.6": 1027872469,
 }
 """The HashKV that etcd returns after restoring the file."""
+STORIES = tomllib.loads(Path(__file__).with_name("stories.toml").read_text())
 
 
 def unpack(name: str, directory: Path) -> Path:
@@ -47,9 +47,6 @@ def read(name: str) -> bytes:
     return lzma.decompress((Path(__file__).parent / f"{name}.db.xz").read_bytes())
 
 
-def write(name: str, database: bytes) -> int:
-    """Store a snapshot, and return its compressed size."""
-    return (Path(__file__).parent / f"{name}.db.xz").write_bytes(lzma.compress(database))
 
 
 def in_lmdb_format(snapshot: Path) -> Path:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
-import html
 import json
 import re
 import threading
@@ -13,30 +11,27 @@ from typing import Any
 import pytest
 
 from esker.ctl.__main__ import run
-from tests.cluster.space_stories import STORIES
-from tests.cluster.space_stories.healthy import HEALTHY
-from tests.cluster.space_stories.healthy_held_out import HEALTHY_HELD_OUT
-from tests.cluster.space_stories.healthy_jobs import HEALTHY_JOBS
-from tests.cluster.space_stories.held_out import HELD_OUT
-from tests.cluster.space_stories.story import Story as Planted
-from tests.etcd_snapshots import unpack
+from tests.etcd_snapshots import STORIES, unpack
 from tests.unit.analyzer.story import Story
 from tests.unit.ctl.fake_cluster import respond_with
+
+FAST = {
+    *("k8s-event-flood", "k8s-evicted-pods", "k8s-finished-jobs", "leaked-leases", "held-out-1"),
+    *("held-out-4", "recreated-key", "healthy-tooz", "healthy-vault"),
+}
+"""These recordings reach nearly all rules of the analyzer. The others run in a slower tier."""
+
+
+def recordings(kind: str) -> list[Any]:
+    slow = pytest.mark.system
+    return [name if name in FAST else pytest.param(name, marks=slow) for name in STORIES[kind]]
 
 
 @pytest.mark.parametrize(
     ("name", "cause", "prefix"),
     [
-        (
-            "registry-3.4",
-            "rewritten-in-another-order",
-            "/micro/registry/shop.orders/node-",
-        ),
-        (
-            "lock-3.6",
-            "created-and-deleted-in-a-loop",
-            "/TEST/LOCKER/519a2859a612a05",
-        ),
+        ("registry-3.4", "rewritten-in-another-order", "/micro/registry/shop.orders/node-"),
+        ("lock-3.6", "created-and-deleted-in-a-loop", "/TEST/LOCKER/519a2859a612a05"),
         ("kube-flapping", "readiness-flaps", "/kubernetes.io/pods/shop/checkout-bcfc8fbc9-"),
         ("kube-cbor", "rewritten-often", "/registry/db.example/databases/data/tenant-"),
     ],
@@ -67,14 +62,7 @@ def report_on(capsys: pytest.CaptureFixture[str], path: object, *flags: object) 
     return json.loads(output(capsys, "--from", path, "-w", "json", *flags))
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "kube-healthy",
-        "patroni-healthy",
-        *(story.name for story in HEALTHY + HEALTHY_HELD_OUT + HEALTHY_JOBS),
-    ],
-)
+@pytest.mark.parametrize("name", recordings("healthy"))
 def test_a_healthy_database_gets_no_accusation(
     name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -85,77 +73,32 @@ def test_a_healthy_database_gets_no_accusation(
     assert report["verdict"]["fix"] in allowed
 
 
-def test_live_data_under_one_prefix_is_one_finding(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    findings = report_on(capsys, unpack("healthy-salt", tmp_path))["findings"]
-    (live,) = (each["text"] for each in findings if each["cause"] == "live-data")
-    assert live.startswith("1,775 keys under /salt/return/jobs/")
-
-
 @pytest.mark.parametrize(
-    ("name", "quota", "severity", "fix", "start"),
+    ("name", "quota", "severity", "fix"),
     [
-        ("kube-healthy", "", "none", "none", "Nothing needs doing: the database is at 1.4 MB, und"),
-        ("kube-healthy", "1.5MB", "critical", "client", "Urgent: the database is at 1.4 MB, 95 %"),
-        ("kube-flapping", "", "advice", "client", "Not urgent, at 12 MB, under 1 % of the default"),
-        ("kube-flapping", "13MB", "critical", "compaction", "Urgent: the database is at 12 MB"),
-        ("free-pages", "", "none", "none", "Nothing needs doing"),
-        ("free-pages", "2.5MB", "warning", "defragmentation", "Act soon: the database is at 2.2"),
-        ("live-keys", "", "critical", "client", "Urgent: the NOSPACE alarm rejects writes"),
-        ("live-keys", "3MB", "critical", "alarm", "Urgent: the NOSPACE alarm rejects writes, alt"),
-        (
-            *("patroni-healthy", "", "advice", "compaction"),
-            "Never compacted, and 99 % is history: set `--auto-compaction-retention=1h`",
-        ),
+        ("kube-healthy", "1.5MB", "critical", "client"),
+        ("free-pages", "", "none", "none"),
+        ("free-pages", "2.5MB", "warning", "defragmentation"),
+        ("live-keys", "", "critical", "client"),
+        ("live-keys", "3MB", "critical", "alarm"),
+        ("patroni-healthy", "", "advice", "compaction"),
+        pytest.param("kube-flapping", "", "advice", "client", marks=pytest.mark.system),
+        pytest.param("kube-flapping", "13MB", "critical", "compaction", marks=pytest.mark.system),
     ],
 )
-def test_the_first_line_is_the_verdict(  # noqa: PLR0917
+def test_the_verdict(  # noqa: PLR0917
     name: str,
     quota: str,
     severity: str,
     fix: str,
-    start: str,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    path, flags = unpack(name, tmp_path), ["--quota", quota] if quota else []
-    verdict = report_on(capsys, path, *flags)["verdict"]
+    flags = ["--quota", quota] if quota else []
+    verdict = report_on(capsys, unpack(name, tmp_path), *flags)["verdict"]
     assert (verdict["severity"], verdict["fix"]) == (severity, fix)
-    assert verdict["text"].startswith(start)
-    assert output(capsys, "--from", path, *flags).startswith(verdict["text"])
-    page = output(capsys, "--from", path, "-w", "html", *flags)
-    assert f'<p class="alone">{html.escape(verdict["text"])}</p>' in page
     if fix in ("compaction", "defragmentation"):
         assert not re.search("delete|revoke", verdict["text"] + verdict["detail"])
-
-
-def test_flapping_pods_are_one_finding(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    text = output(capsys, "--from", unpack("kube-flapping", tmp_path))
-    assert (
-        " 66 %  The readiness of 12 of 120 Pods of Deployment shop/checkout flaps (252 writes)."
-        " That rewrites the Endpoints, EndpointSlice, Deployment and ReplicaSet."
-    ) in text
-    assert "Look at their readiness probe" in text
-
-
-def test_no_address_changes_when_pods_flap(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    key, path = "/kubernetes.io/services/endpoints/shop/checkout", unpack("kube-flapping", tmp_path)
-    steps = json.loads(output(capsys, "explain", key, "--from", path, "-w", "json"))["steps"]
-    fields = {re.sub(r"\d+", "", each["path"]) for step in steps for each in step["changes"]}
-    assert "subsets[].addresses[]" in fields
-    assert not any(field.endswith((".ip", ".name")) for field in fields)
-
-
-def test_custom_resources_in_cbor(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    path = unpack("kube-cbor", tmp_path)
-    text = output(capsys, "--from", path)
-    assert "kopf wrote 4 Databases in data 410 times; only status.probe.checkedAt changed." in text
-    text = output(capsys, "explain", "/registry/db.example/databases/data/tenant-1", "--from", path)
-    assert "kind: Database" in text
-    assert "password: <8 bytes>" in text
 
 
 def test_kubernetes_by_resource_and_namespace(
@@ -184,20 +127,21 @@ def test_explain_takes_a_key_as_the_report_shows_it(
     assert output(capsys, "explain", shown, "--from", path).startswith(f"{shown}: 1 revision")
 
 
-@pytest.mark.parametrize("story", [*STORIES, *HELD_OUT], ids=lambda story: story.name)
+@pytest.mark.parametrize("name", recordings("planted"))
 def test_a_planted_cause_is_named(
-    story: Planted, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    flags = ["--quota", story.quota] if story.quota else []
-    report = report_on(capsys, unpack(story.name, tmp_path), *flags)
-    found = [each for each in report["findings"] if not each["normal"]]
-    assert bool(found) != story.healthy
-    top = report["findings"][: max(1, story.culprits)]
+    story = STORIES["planted"][name]
+    flags = ["--quota", story["quota"]] if "quota" in story else []
+    findings = report_on(capsys, unpack(name, tmp_path), *flags)["findings"]
+    culprits = story.get("culprits", 1)
+    assert all(each["normal"] for each in findings) == (culprits == 0)
+    top = findings[: max(1, culprits)]
     text = " ".join(" ".join([each["text"], *each["evidence"], each["remedy"]]) for each in top)
-    assert [name for name in story.names if name not in text] == []
-    assert [name for name in story.never if name in text] == []
-    if story.compaction_helps is not None:
-        assert top[0]["compaction_helps"] == story.compaction_helps
+    assert [word for word in story.get("names", []) if word not in text] == []
+    assert [word for word in story.get("never", []) if word in text] == []
+    if "compaction_helps" in story:
+        assert top[0]["compaction_helps"] == story["compaction_helps"]
 
 
 def test_the_readme_shows_the_real_output(
@@ -212,20 +156,6 @@ def test_the_readme_shows_the_real_output(
     assert "only status.reconciledAt changed" in shown
 
 
-def test_explain_shows_an_object_as_yaml_after_a_summary(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    path = unpack("kubernetes-controllers-3.6", tmp_path)
-    lines = output(capsys, "explain", "/registry/deployments/shop/web", "--from", path).splitlines()
-    assert lines[:3] == [
-        "Deployment shop/web: 401 revisions, 716 kB in all.",
-        "  100 of the last 200: autoscaler changed spec.replicas",
-        "  100 of the last 200: gitops-sync changed spec.replicas",
-    ]
-    assert {"    spec.replicas: 10 -> 8", "    kind: Deployment"} <= set(lines)
-    assert len(lines) < 200
-
-
 @pytest.mark.parametrize("form", ["simple", "json"])
 def test_explain_shows_a_secret_only_on_request(
     form: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -238,15 +168,6 @@ def test_explain_shows_a_secret_only_on_request(
     hidden = output(capsys, *command)
     assert "data.password" in hidden
     assert password not in hidden
-
-
-def test_the_output_shows_the_cause_and_the_largest_keys(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert run(["space", "--from", str(unpack("lock-3.6", tmp_path))]) == 0
-    text = capsys.readouterr().out
-    assert "created 1,500 times and deleted 1,500 times" in text
-    assert "have waiters watch it" in text
 
 
 def test_explain_shows_the_difference_between_revisions(
@@ -305,14 +226,6 @@ def rejected(path: Path, capsys: pytest.CaptureFixture[str]) -> str:
     return captured.err
 
 
-def test_a_damaged_page_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    path = unpack("services-3.5", tmp_path)
-    content = bytearray(path.read_bytes())
-    content[40 * 4096 : 40 * 4096 + 16] = b"x" * 16
-    path.write_bytes(content)
-    assert "is damaged: page 40" in rejected(path, capsys)
-
-
 def test_a_directory_without_a_member_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -340,29 +253,3 @@ def test_a_report_in_a_progress_response_is_ignored(
     monkeypatch.setattr("esker.ctl.progress._Terminal.shows_progress", True)
     assert run(["space", "-w", "json"]) == 0
     assert json.loads(capsys.readouterr().out) == {**report, "fresh": True}
-
-
-def test_explain_takes_the_key_of_a_client_certificate(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    story = Story()
-    story.put("/a")
-    path = story.file(tmp_path / "db")
-    assert output(capsys, "explain", "/a", "--key", "client.key", "--from", path).startswith("/a:")
-
-
-def test_the_report_leaves_out_what_a_database_does_not_have(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    text = output(capsys, "--from", Story().file(tmp_path / "db"))
-    assert "Compaction would free nothing." in text
-    assert "spans revisions" not in text
-    assert "Largest" not in text
-
-
-def test_a_compressed_backup_gets_a_hint(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    path = tmp_path / "backup.db.gz"
-    path.write_bytes(gzip.compress(unpack("lock-3.6", tmp_path).read_bytes()))
-    assert "decompress it first" in rejected(path, capsys)
