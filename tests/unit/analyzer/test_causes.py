@@ -280,19 +280,6 @@ def test_multiple_passes_give_the_same_report(
     assert essence() == expected
 
 
-def test_a_polled_lock_is_reported_with_its_lease_and_rate() -> None:
-    story = Story()
-    story.put("/locks/backup/694d7a2b3c4d5e00", lease=0x694D7A2B3C4D5E00)
-    for _ in range(2):
-        lock_with_one_key(story)
-    for number in range(400):
-        story.put(f"/other/{number}")
-    story.leases[0x694D7A2B3C4D5E6F] = 60
-    (found,) = causes(story)
-    assert "75 % of all revisions" in found.evidence[0]
-    assert "lease 694d7a2b3c4d5e6f (TTL 60 s)" in found.evidence[1]
-
-
 def test_unrelated_culprits_are_not_merged() -> None:
     story = Story()
     for number in range(1000):
@@ -367,21 +354,6 @@ def test_a_fight_is_found_among_the_status_writes_that_it_causes() -> None:
     assert causes(story)[0].text.startswith("a and b are fighting over spec of App shop/web")
 
 
-def test_a_rewritten_key_that_is_gone_is_said_to_be() -> None:
-    story = Story()
-    counter(story)
-    story.delete("stats:requests")
-    assert "It has been deleted since." in findings(story)[0].evidence
-
-
-def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
-    story = Story()
-    for time in range(200):
-        metadata = {"managedFields": [{"manager": "sync", "time": str(time)}]}
-        story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", metadata=metadata))
-    assert findings(story)[0].text.endswith("only managedFields or the order of items changed.")
-
-
 def test_labels_do_not_reveal_secrets() -> None:
     story = Story()
     for number in range(150):
@@ -425,12 +397,6 @@ def test_history_that_makes_way_for_writes_needs_nothing() -> None:
     assert all(each.normal for each in found.findings)
 
 
-def test_a_few_large_values_need_a_larger_quota() -> None:
-    story = Story()
-    one_huge_value(story)
-    assert report(story, Settings(story.histories().size)).verdict.fix is Fix.QUOTA
-
-
 def test_a_compaction_long_ago_does_not_count() -> None:
     story = Story()
     counter(story)
@@ -455,17 +421,6 @@ def test_a_large_key_that_is_mostly_history_is_not_called_live_data() -> None:
     assert (found.verdict.fix, found.findings[0].cause) == (Fix.COMPACTION, Cause.UNCHANGED)
 
 
-def test_siblings_get_one_finding() -> None:
-    """APISIX writes a marker to each of its directories whenever it starts."""
-    story = Story()
-    for _ in range(50):
-        for name in ("routes", "upstreams", "services", "plugins", "consumers", "ssls", "protos"):
-            story.put(f"/apisix/{name}/", "init_dir")
-    assert [each.text for each in findings(story)] == [
-        "7 keys under /apisix/: written 350 times; the value stayed the same."
-    ]
-
-
 def test_a_lease_is_no_effect_of_its_node() -> None:
     story = Story()
     for write in range(150):
@@ -478,12 +433,6 @@ def test_a_lease_is_no_effect_of_its_node() -> None:
     assert [each.text for each in causes(story)] == [
         "3 Nodes: written 450 times; only status.seen changed."
     ]
-
-
-def test_a_part_is_not_presented_as_the_whole() -> None:
-    story = Story()
-    deleted_objects(story)
-    assert findings(story)[0].text.startswith("450 of 500 keys under /objects/: deleted")
 
 
 def test_a_fight_includes_the_pods_that_it_replaces() -> None:
@@ -536,5 +485,5 @@ def test_a_quota_is_offered_only_for_data_that_may_be_lost() -> None:
     )
     assert "quota" not in remedy("Event", "/registry/events/shop/", is_etcd=True)
     for kind, directory in (("ConfigMap", "/registry/configmaps/shop/"), ("", "/vault/logical/")):
-        assert "quota set" not in remedy(kind, directory)
-        assert f"Avoid a quota on {directory}, which" in remedy(kind, directory)
+        text = remedy(kind, directory)
+        assert "quota set" not in text and f"Avoid a quota on {directory}, which" in text

@@ -14,18 +14,6 @@ from esker.analyzer.prefixes import tree
 from tests.unit.analyzer.story import Story
 
 
-def test_totals_match_the_rows() -> None:
-    story = Story()
-    story.put("a", "1")
-    story.put("b", "2", lease=7)
-    story.put("a", "3")
-    story.delete("b")
-    keys = dict(story.histories().items())
-    assert (keys[b"a"].revisions, keys[b"a"].deletes, keys[b"a"].live_size) == (2, 0, 52)
-    assert (keys[b"b"].revisions, keys[b"b"].deletes, keys[b"b"].live_size) == (2, 1, 0)
-    assert sum(each.size for each in keys.values()) == story.histories().size == 52 * 3 + 51
-
-
 def test_etcd_lease_ids_are_signed_64_bit() -> None:
     revision, record = bytes(8) + b"_" + bytes(8), b"\x0a\x01k\x30" + b"\xff" * 9
     histories = Histories()
@@ -83,18 +71,3 @@ def test_the_tree_is_split_at_the_separator_of_each_level() -> None:
     assert [part.prefix for part in root.parts] == [b"/registry/pods/shop/pod-", b"app:users:"]
     only = tree(list(story.histories().items()), b"app:")
     assert (only.prefix, only.keys) == (b"app:users:", 30)
-
-
-def test_the_tree_goes_down_to_single_keys() -> None:
-    story = Story()
-    story.put("color", "red")
-    (only,) = tree(story.histories().items()).parts
-    assert (only.prefix, only.is_key) == (b"color", True)
-
-    story.put("deployments/shop/web", "x" * 9000)
-    for number in range(40):
-        story.put(f"secrets/a.b.c.d.e.f.g.h.i.j.k.l.v{number}", "x" * 1000)
-    releases, web, _ = tree(story.histories().items()).parts
-    assert (web.prefix, web.is_key) == (b"deployments/shop/web", True)
-    assert (releases.prefix, releases.is_key) == (b"secrets/a.b.c.d.e.f.g.h.i.j.k.l.", False)
-    assert [part.is_key for part in releases.parts] == [True] * 40

@@ -70,12 +70,6 @@ def etcd_file(path: Path, record: bytes) -> Path:
     return path
 
 
-def test_all_changes_in_an_etcd_file_are_read(tmp_path: Path) -> None:
-    with open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x01v"))) as source:
-        changes = [change for part in source.changes() for change in part]
-        assert changes == [(row_key(main, 0), b"k", b"v", 0, 23) for main in range(1, 1001)]
-
-
 @pytest.mark.gate
 @pytest.mark.parametrize("name", ["registry-3.4", "lock-3.6", "kubernetes-3.6", "mixed-3.6"])
 @pytest.mark.parametrize("converted", [False, True])

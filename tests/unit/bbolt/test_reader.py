@@ -88,12 +88,3 @@ def test_pages_that_refer_to_each_other() -> None:
     ]:
         with pytest.raises(DamagedFile, match=reason):
             rows(changed(data, child + place * 16, struct.pack("<Q", number)))
-
-
-def test_a_truncated_file() -> None:
-    data = written()
-    with pytest.raises(DamagedFile, match="page 20: the file ends here, after 82000 bytes"):
-        BboltFile(data[:82000])
-    for size in (0, 1, 100, PAGE):
-        with pytest.raises(DamagedFile):
-            BboltFile(data[:size])

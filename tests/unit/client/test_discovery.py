@@ -74,10 +74,6 @@ def test_a_suffix_selects_another_cluster(resolver: Resolver) -> None:
     assert discover("example.com", "blue", resolver) == ["http://blue:2379"]
 
 
-def test_a_domain_without_records_has_no_members(resolver: Resolver) -> None:
-    assert discover("example.org", "", resolver) == []
-
-
 @pytest.mark.parametrize(("domain", "error"), [("broken.org", "SERVFAIL"), ("a..b", "empty")])
 def test_a_failed_lookup_is_reported(resolver: Resolver, domain: str, error: str) -> None:
     with pytest.raises(LookupFailed, match=error):

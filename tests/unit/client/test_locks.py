@@ -58,8 +58,10 @@ async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
 
 @pytest.mark.parametrize("answered", [0, 1])
 async def test_wait_bounds_an_entry_that_gets_no_response(
-    server: StubServer, answered: int
+    server: StubServer, answered: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("esker.client.locks.ENTRY_SECONDS_MIN", 0)
+    monkeypatch.setattr("esker.client.locks._WITHDRAW_SECONDS", 0.01)
     server.scripts = [[m.LeaseGrantResponse(1, 7, 6000)]][:answered] + [[HANG]] * 9
     async with connect(server.endpoint, timeout=None, retry_timeout=None) as kv:
         with pytest.raises(Unavailable, match="in time"):

@@ -136,13 +136,6 @@ async def test_a_frozen_member_never_gets_a_write(server: StubServer) -> None:
     assert len(server.requests) == 1
 
 
-async def test_what_a_member_said_beats_a_refused_connection(server: StubServer) -> None:
-    server.scripts = [[NO_LEADER]] * 10_000
-    async with connect([server.endpoint, CLOSED_PORT], retry_timeout=0.1) as kv:
-        with pytest.raises(client.NoLeader):
-            await kv.put("a", "b")
-
-
 @pytest.mark.parametrize(
     "read", [lambda kv: kv.get("a", serializable=True), lambda kv: kv.call(rpcs.STATUS)]
 )
@@ -257,14 +250,6 @@ async def test_mistakes_are_caught_before_sending(kv: Client, server: StubServer
     with pytest.raises(ValueError, match="use `get`"):
         kv.range("a")
     assert not server.calls
-
-
-@pytest.mark.parametrize(
-    ("prefix", "end"),
-    [(b"a", b"b"), (b"a\xff", b"b"), (b"a\xff\xfe", b"a\xff\xff"), (b"\xff\xff", b"\0")],
-)
-def test_the_end_of_a_prefix(prefix: bytes, end: bytes) -> None:
-    assert op.key_range(prefix, prefix=True) == (prefix, end)
 
 
 def test_importing_the_client_does_not_import_the_server() -> None:

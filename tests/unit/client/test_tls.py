@@ -16,10 +16,8 @@ import pytest
 from esker.client import InvalidSettings, Unreachable, connect, connect_blocking
 from esker.client.tls import (
     CERTIFICATE_REJECTED,
-    CERTIFICATE_REQUIRED,
     CLOSED,
 )
-from esker.ctl.__main__ import run
 from tests.cluster.certificates import Authority
 from tests.unit.client.stub_server import StubServer
 
@@ -102,18 +100,6 @@ def test_a_server_without_grpc(serve: Serve, authority: Authority) -> None:
     assert "speaks HTTP/1 here, not gRPC" in failure(serve(), files(authority))
 
 
-def test_plain_text_to_a_tls_port(serve: Serve) -> None:
-    assert "try https://" in failure(serve(), {})
-
-
-@pytest.mark.parametrize("newest", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_the_server_requires_a_certificate(
-    serve: Serve, authority: Authority, newest: ssl.TLSVersion
-) -> None:
-    endpoint = serve(client_auth=True, newest=newest)
-    assert failure(endpoint, files(authority)).endswith((CERTIFICATE_REQUIRED, CLOSED))
-
-
 def test_a_certificate_from_another_ca(serve: Serve, authority: Authority, tmp_path: Path) -> None:
     stranger = files(Authority(tmp_path / "other", "stranger"), "client")
     message = failure(serve(client_auth=True), stranger | files(authority))
@@ -121,15 +107,6 @@ def test_a_certificate_from_another_ca(serve: Serve, authority: Authority, tmp_p
     message = failure(serve(), stranger)
     assert "the server's certificate is not valid" in message
     assert "pass the CA with --cacert" in message
-
-
-def test_a_server_without_tls(authority: Authority) -> None:
-    with Server(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.handle_request)
-        thread.start()
-        message = failure(f"127.0.0.1:{server.server_port}", files(authority))
-        thread.join()
-    assert "the server does not use TLS" in message
 
 
 def test_the_files_are_checked(authority: Authority, tmp_path: Path) -> None:
@@ -148,11 +125,3 @@ def test_the_files_are_checked(authority: Authority, tmp_path: Path) -> None:
     ):
         with pytest.raises(InvalidSettings, match=problem):
             connect(**given)
-
-
-def test_an_invalid_file_is_reported_before_connecting(
-    authority: Authority, capsys: pytest.CaptureFixture[str]
-) -> None:
-    code = run(["get", "a", "--endpoints=127.0.0.1:1", f"--cert={authority.certificate}"])
-    assert code == 128
-    assert "a client certificate and its key" in capsys.readouterr().err

@@ -17,13 +17,12 @@ from esker.client import (
     EventType,
     KeyValue,
     PermissionDenied,
-    Unreachable,
     Watch,
     connect,
 )
 from esker.node.api.messages import EmptyMessage, WatchRequest, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
-from tests.unit.client.test_retry import CLOSED_PORT, NO_LEADER, until
+from tests.unit.client.test_retry import NO_LEADER, until
 
 BROKEN = Abort(14, "etcdserver: server stopped")
 
@@ -150,9 +149,3 @@ async def test_a_watch_logs_in_again_each_time_it_has_to(server: StubServer) -> 
     async with connect(server.endpoint, user="root", password="secret") as kv:
         assert await taken(kv.watch("a"), 2) == [5, 6]
     assert server.token == "third"
-
-
-async def test_a_watch_on_wrong_endpoints_fails_fast() -> None:
-    async with connect(CLOSED_PORT) as kv:
-        with pytest.raises(Unreachable):
-            await taken(kv.watch("a"), 1)

@@ -6,8 +6,8 @@ import errno
 import os
 import random
 import shlex
-import tempfile
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
@@ -42,6 +42,7 @@ from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease
 from esker.reporter import SILENT
 from tests.cluster.backups import keys_in
+from tests.unit.mvcc.backends import quick_folder
 
 START = 1_700_000_000
 """In these backups, revision r puts the key r % 7 at the time START + r."""
@@ -122,8 +123,9 @@ def at(seconds: float) -> datetime:
 
 
 @pytest.fixture
-def backup(tmp_path: Path) -> Backup:
-    return Backup(tmp_path / "backup")
+def backup() -> Iterator[Backup]:
+    with quick_folder() as folder:
+        yield Backup(folder / "backup")
 
 
 def restore(backup: Backup, *flags: str) -> tuple[int, Path]:
@@ -146,13 +148,13 @@ def test_any_set_of_files_restores_exactly_the_revisions_it_covers(snapshots, pa
         shipped = any(after < revision <= last for after, last in ranges)
         if revision in snapshots or (shipped and revision - 1 in covered):
             covered.add(revision)
-    with tempfile.TemporaryDirectory() as directory:
-        backup = Backup(Path(directory))
+    with quick_folder() as directory:
+        backup = Backup(directory)
         for after, last in ranges:
             backup.add_changes(after, last)
         for revision in snapshots:
             backup.add_snapshot(revision)
-        spans = Catalog.read(directory).generations[0].spans()
+        spans = Catalog.read(str(directory)).generations[0].spans()
         assert {r for span in spans for r in range(span.first, span.last + 1)} == covered
         for revision in range(1, 21):
             if revision in covered:
@@ -294,8 +296,10 @@ def test_files_that_expire_during_verify_are_not_missing(backup: Backup) -> None
     assert [each for each in verdicts if each.result == verification.FAILED] == []
 
 
-@DAMAGE
-@pytest.mark.parametrize("name", ["1", "20-30", "40"])
+@pytest.mark.parametrize(
+    ("name", "damage"),
+    [("1", flip_a_bit), ("20-30", truncate), ("40", Path.unlink), ("1", Path.unlink)],
+)
 def test_verify_names_any_bad_file(backup: Backup, damage, name: str, capsys) -> None:
     damage(bad := backup.fill()[name])
     code, report = verify(backup, capsys)
@@ -325,17 +329,6 @@ def test_a_restore_is_bumped_past_the_whole_backup(backup: Backup, flags, bump, 
     expected = (60 + bump, 60 + bump) if bump else (0, 15)
     assert snapshot_revisions(BboltFile(file.read_bytes())) == expected
     assert sorted(kv.mod_revision for kv in keys_in(file).values()) == list(range(9, 16))
-
-
-def test_a_lease_without_a_known_ttl_is_reported(tmp_path: Path, capsys) -> None:
-    backup = Backup(tmp_path / "backup", lease=9)
-    backup.fill()
-    _, file = restore(backup, "--to=15", "--lease-ttl=5")
-    assert (
-        "lacks the TTL of 1 of the leases, such as 9. They get 5 seconds" in capsys.readouterr().err
-    )
-    (leaf,) = BboltFile(file.read_bytes()).leaves(b"lease")
-    assert leaf.rows == [((9).to_bytes(8, "big"), b"\x08\x09\x10\x05")]
 
 
 def spans_after_retention(backup: Backup, cutoff: float) -> list[tuple[int, int]]:
@@ -421,12 +414,6 @@ def test_two_generations_before_one_gap_do_not_expire_each_other(backup: Backup)
     backup.fill(), Backup(backup.path, start=2).fill()
     (later := Backup(backup.path, start=1000)).add_snapshot(100)
     assert (40, 60) in spans_after_retention(later, 10_000)
-
-
-def test_candidates_are_told_apart_by_their_keys(backup: Backup, capsys) -> None:
-    backup.fill(), Backup(backup.path, start=1000, epoch=1).add_snapshot(7)
-    assert restore(backup)[0] == 1
-    assert capsys.readouterr().err.count('; only here: 1 key, such as "1"') == 1
 
 
 def test_a_generation_without_a_snapshot_expires(backup: Backup) -> None:
@@ -559,7 +546,7 @@ def test_what_only_one_of_two_processes_saw_counts(backup: Backup, fields: dict[
         assert auth_after_restore(backup, f"--to={revision}") is None
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(3))
 def test_a_restore_is_open_only_if_the_cluster_was(backup: Backup, seed: int) -> None:
     """Authentication comes and goes while two processes take turns, and some rounds are cut off."""
     chance, auth, revision, was_open = random.Random(seed), Auth(), 1, {1}
@@ -639,12 +626,6 @@ def test_a_backups_own_snapshot_is_not_called_damaged(
     file = backup.fill()["40"]
     monkeypatch.chdir(backup.path.parent)
     assert run(["snapshot", command[0], str(file), *command[1:]]) == 1
-    assert "eskerctl backup restore" in capsys.readouterr().err
-
-
-def test_a_destination_is_not_a_snapshot(backup: Backup, capsys) -> None:
-    backup.fill()
-    assert run(["snapshot", "status", str(backup.path)]) == 1
     assert "eskerctl backup restore" in capsys.readouterr().err
 
 

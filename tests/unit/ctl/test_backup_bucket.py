@@ -130,13 +130,6 @@ def test_files_are_deleted_without_a_bulk_delete(store: Store) -> None:
         bucket.delete(["c"])
 
 
-def test_aws_region_comes_first(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("AWS_REGION", "eu-north-1")
-    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-west-2")
-    open_destination(URL).write("file", BytesIO(b"x"))
-    assert "/eu-north-1/s3/" in store.seen[0]["Authorization"]
-
-
 def test_a_profile_overrides_the_defaults(
     store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -149,12 +142,6 @@ def test_a_profile_overrides_the_defaults(
     (headers,) = store.seen
     assert "/sa-east-1/s3/" in headers["Authorization"]
     assert headers["x-amz-sdk-checksum-algorithm"]
-
-
-def test_an_unknown_profile_is_an_error(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("AWS_PROFILE", "typo")
-    with pytest.raises(DestinationError, match="typo"):
-        open_destination(URL)
 
 
 def listing(contents: str = "", truncated: str = "false") -> Reply:

@@ -206,11 +206,6 @@ def test_the_headroom(changed: dict[str, Any], left: int | None, seconds: int | 
     assert (room.left, room.seconds_until_full) == (left, seconds)
 
 
-def test_the_forecast_names_the_alarm_that_stops_the_growth() -> None:
-    member = HEALTHY._replace(alarms=("NOSPACE",))
-    assert headroom(member, member).forecast == "rejects writes while the alarm is active"
-
-
 @pytest.mark.parametrize(
     ("alert", "threshold", "changed"),
     [

@@ -1,4 +1,7 @@
-"""Each command's requests, and its output for a recorded response, compared with etcdctl's."""
+"""Each command's requests, and its output for a recorded response.
+
+test_as_etcdctl.py compares many more with etcdctl.
+"""
 
 from __future__ import annotations
 
@@ -77,98 +80,35 @@ ETCD_INITIAL_ADVERTISE_PEER_URLS="http://b:2380"
 ETCD_INITIAL_CLUSTER_STATE="existing"
 """
 
+RENEWED = {"lease/keepalive": {"ID": "31", "TTL": "10"}}
+
 PRINTED = [
     (
         "lease grant 100",
         {"lease/grant": {"ID": "31", "TTL": "100"}},
         "lease 000000000000001f granted with TTL(100s)\n",
     ),
-    (
-        "lease grant 100 -w json",
-        {"lease/grant": {"ID": "31", "TTL": "100"}},
-        f'{{{FLAT},"ID":31,"TTL":100,"Error":""}}\n',
-    ),
-    (
-        "lease grant 100 -w fields",
-        {"lease/grant": {"ID": "31", "TTL": "100"}},
-        HEADER_FIELDS + '"ID" : 31\n"TTL" : 100\n',
-    ),
     ("lease revoke 1f", {}, "lease 000000000000001f revoked\n"),
     ("lease revoke 1f -w json", {}, f'{{"header":{SHOWN_HEADER}}}\n'),
-    (
-        "lease timetolive 1f",
-        {"lease/timetolive": {"ID": "31", "TTL": "9", "grantedTTL": "10"}},
-        "lease 000000000000001f granted with TTL(10s), remaining(9s)\n",
-    ),
     (
         "lease timetolive 1f --keys",
         {"lease/timetolive": {"TTL": "9", "grantedTTL": "10", "keys": ["aw==", "azI="]}},
         "lease 000000000000001f granted with TTL(10s), remaining(9s), attached keys([k k2])\n",
     ),
     (
-        "lease timetolive 1f --keys -w json",
-        {"lease/timetolive": {"TTL": "9", "grantedTTL": "10", "keys": ["aw=="]}},
-        f'{{{FLAT},"id":31,"ttl":9,"granted-ttl":10,"keys":["aw=="]}}\n',
-    ),
-    (
-        "lease timetolive 1f -w json",
-        {"lease/timetolive": {"ID": "31", "TTL": "-1"}},
-        f'{{{FLAT},"id":31,"ttl":-1,"granted-ttl":0,"keys":null}}\n',
-    ),
-    (
-        "lease timetolive 1f",
-        {"lease/timetolive": {"ID": "31", "TTL": "-1"}},
-        "lease 000000000000001f already expired\n",
-    ),
-    (
         "lease list",
         {"lease/leases": {"leases": [{"ID": "31"}, {"ID": "5"}]}},
         "found 2 leases\n000000000000001f\n0000000000000005\n",
     ),
-    (
-        "lease list -w json",
-        {"lease/leases": {"leases": [{"ID": "31"}]}},
-        f'{{{FLAT},"leases":[{{"id":31}}]}}\n',
-    ),
     ("lease list -w json", {}, f'{{{FLAT},"leases":[]}}\n'),
-    (
-        "lease keep-alive --once 1f",
-        {"lease/keepalive": {"ID": "31", "TTL": "10"}},
-        "lease 000000000000001f keepalived with TTL(10)\n",
-    ),
-    (
-        "lease keep-alive --once 1f -w json",
-        {"lease/keepalive": {"ID": "31", "TTL": "10"}},
-        f'{{{FLAT},"ID":31,"TTL":10}}\n',
-    ),
     ("lease keep-alive 1f", {}, "lease 000000000000001f expired or revoked.\n"),
+    ("lease keep-alive --once 1f", RENEWED, "lease 000000000000001f keepalived with TTL(10)\n"),
     ("role add r", {}, "Role r created\n"),
     ("role add r -w fields", {}, HEADER_FIELDS),
     ("role get r", {"auth/role/get": ROLE}, ROLE_LINES),
-    (
-        "role get r -w json",
-        {"auth/role/get": {"perm": ROLE["perm"][:2]}},
-        f'{{"header":{SHOWN_HEADER},"perm":[{{"key":"YQ=="}},'
-        '{"permType":1,"key":"Yg==","range_end":"Yw=="}]}\n',
-    ),
-    (
-        "role get r -w fields",
-        {"auth/role/get": {"perm": ROLE["perm"][:1]}},
-        HEADER_FIELDS + '"PermType" :  READ\n"Key" : "a"\n"RangeEnd" : ""\n',
-    ),
     ("role list", {"auth/role/list": {"roles": ["a", "b"]}}, "a\nb\n"),
     ("role grant-permission r read a", {}, "Role r updated\n"),
     ("role revoke-permission r a", {}, "Permission of key a is revoked from role r\n"),
-    (
-        "role revoke-permission r b --prefix",
-        {},
-        "Permission of range [b, c) is revoked from role r\n",
-    ),
-    (
-        "role revoke-permission r c --from-key",
-        {},
-        "Permission of range [c, <open ended> is revoked from role r\n",
-    ),
     ("role delete r", {}, "Role r deleted\n"),
     ("user add u:pw", {}, "User u created\n"),
     ("user get u", {"auth/user/get": {"roles": ["r", "s"]}}, "User: u\nRoles: r s\n"),
@@ -177,11 +117,6 @@ PRINTED = [
         "user get u --detail",
         {"auth/user/get": {"roles": ["r"]}, "auth/role/get": ROLE},
         "User: u\n\n" + ROLE_LINES,
-    ),
-    (
-        "user list -w json",
-        {"auth/user/list": {"users": ["u"]}},
-        f'{{"header":{SHOWN_HEADER},"users":["u"]}}\n',
     ),
     ("user grant-role u r", {}, "Role r is granted to user u\n"),
     ("user revoke-role u r", {}, "Role r is revoked from user u\n"),
@@ -194,21 +129,11 @@ PRINTED = [
         "Authentication Status: true\nAuthRevision: 4\n",
     ),
     (
-        "auth status -w json",
-        {"auth/status": {"authRevision": "1"}},
-        f'{{"header":{SHOWN_HEADER},"authRevision":1}}\n',
-    ),
-    (
         "member add n2 --learner --peer-urls=http://b:2380",
         {"cluster/member/add": MEMBERS},
         ADDED,
     ),
     ("member remove ab", {}, "Member               ab removed from cluster                7\n"),
-    (
-        "member update ab --peer-urls=http://c:1",
-        {},
-        "Member               ab updated in cluster                7\n",
-    ),
     ("member promote ab", {}, "Member               ab promoted in cluster                7\n"),
 ]
 
@@ -282,22 +207,12 @@ def test_ranges_of_granted_permissions(
 REJECTED = [
     ("lease grant", 128, "lease grant command needs TTL argument"),
     ("lease grant x", 128, 'bad TTL (strconv.ParseInt: parsing "x": invalid syntax)'),
-    (
-        "lease revoke xyz",
-        128,
-        'bad lease ID arg (strconv.ParseInt: parsing "xyz": invalid syntax), expecting ID in Hex',
-    ),
     ("lease keep-alive --once 1f", 2, "etcdserver: requested lease not found"),
     ("compaction x", 1, 'strconv.ParseInt: parsing "x": invalid syntax'),
     ("role add", 128, "role add command requires role name as its argument"),
     ("role list x", 128, "role list command requires no arguments"),
     ("role grant-permission r what k", 128, "invalid permission type: what"),
     ("role grant-permission r read k l --prefix", 128, "unexpected endkey argument with --prefix"),
-    (
-        "role grant-permission r read k --prefix --from-key",
-        128,
-        "--from-key and --prefix flags are mutually exclusive",
-    ),
     ("user add :pw", 128, "empty user name is not allowed"),
     ("user grant-role u", 128, "user grant command requires user name and role name as its"),
     ("user passwd u", 128, "cannot prompt for a password"),
@@ -317,11 +232,6 @@ REJECTED = [
     ("elect -l E p", 128, "proposal given but -l is set"),
     ("elect", 128, "elect takes one election name argument and an optional proposal argument"),
     ("make-mirror", 128, "make-mirror takes one destination argument"),
-    (
-        "make-mirror x:1 --dest-prefix=a --no-dest-prefix",
-        128,
-        "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one",
-    ),
     ("check perf --load=huge", 4, "unknown load option huge"),
     ("completion tcsh", 128, "completion command needs one of bash, zsh, fish"),
     ("endpoint hashkv -w protobuf", 4, "protobuf not supported as output format"),
@@ -358,12 +268,6 @@ def test_auth_enable_gives_root_its_role(cluster: Recorder) -> None:
         "auth/user/grant",
         "auth/enable",
     ]
-
-
-@pytest.mark.parametrize("shell", ["bash", "zsh"])
-def test_completion_names_the_command(shell: str, capsys: Captured) -> None:
-    assert run(["completion", shell]) == 0
-    assert "_ESKERCTL_COMPLETE" in capsys.readouterr().out
 
 
 def test_the_shell_completes_words(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:

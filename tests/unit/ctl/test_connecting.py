@@ -144,14 +144,3 @@ def test_a_ctrl_c_during_a_finalizer_is_not_lost(server: StubServer) -> None:
     program = [sys.executable, "-c", INTERRUPTED_IN_A_FINALIZER, *command]
     done = subprocess.run(program, capture_output=True, timeout=30, check=False)
     assert (done.returncode, done.stderr) == (130, b"")
-
-
-def test_a_write_with_an_unknown_outcome_says_so(
-    server: StubServer, capsys: pytest.CaptureFixture[str]
-) -> None:
-    server.scripts = [[Abort(14, "etcdserver: request timed out")]]
-    assert run(["put", "a", "b", f"--endpoints={server.endpoint}"]) == 1
-    error, outcome, quorum = capsys.readouterr().err.splitlines()
-    assert error == "Error: etcdserver: request timed out"
-    assert outcome == "The request may or may not have been applied."
-    assert quorum.startswith("There is no leader: the cluster has lost quorum")

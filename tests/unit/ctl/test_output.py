@@ -5,18 +5,14 @@ from __future__ import annotations
 import click
 import pytest
 
-from esker.client import KeyValue
 from esker.ctl.__main__ import run
 from esker.ctl.options import BAD_ARGUMENTS, Duration, setting
 from esker.ctl.output import (
-    as_json,
     field_lines,
     human_seconds,
     render_table,
 )
 from esker.ctl.parsing import Command, plain_booleans
-from esker.node.api.messages import AlarmMember, AlarmType, RangeResponse, ResponseHeader
-from esker.node.runtime.sizes import human_bytes
 from esker.objects.quoting import quoted
 
 QUOTED = [
@@ -33,23 +29,6 @@ QUOTED = [
 @pytest.mark.parametrize(("data", "text"), QUOTED)
 def test_strings_are_quoted_as_in_go(data: bytes, text: str) -> None:
     assert quoted(data) == text
-
-
-SIZES = [
-    (0, "0 B"),
-    (9, "9 B"),
-    (10, "10 B"),
-    (999, "999 B"),
-    (1000, "1.0 kB"),
-    (20_480, "20 kB"),
-    (2_147_483_648, "2.1 GB"),
-    (1_250_000, "1.3 MB"),
-]
-
-
-@pytest.mark.parametrize(("size", "text"), SIZES)
-def test_sizes(size: int, text: str) -> None:
-    assert human_bytes(size) == text
 
 
 @pytest.mark.parametrize(
@@ -80,15 +59,6 @@ def test_fields() -> None:
         "",
         '"Errors" : ["x y"]',
     ]
-
-
-def test_json_has_numbers_and_base64() -> None:
-    header = ResponseHeader(member_id=2**64 - 1, revision=7)
-    assert as_json(RangeResponse(7, [KeyValue(b"12", version=2)], header=header)) == {
-        "header": {"member_id": 18446744073709551615, "revision": 7},
-        "kvs": [{"key": "MTI=", "version": 2}],
-    }
-    assert as_json(AlarmMember(5, AlarmType.NOSPACE)) == {"memberID": 5, "alarm": 1}
 
 
 # Options

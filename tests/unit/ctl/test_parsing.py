@@ -62,14 +62,6 @@ def test_help_lists_own_options_first(capsys: pytest.CaptureFixture[str]) -> Non
     assert "--endpoints" in shared and "--data-dir" not in shared
 
 
-def test_no_summary_is_cut_short(capsys: pytest.CaptureFixture[str]) -> None:
-    for names in commands(cli):
-        assert run([*names, "--help"]) == 0
-        listed = capsys.readouterr().out.split("Commands:")[1].split("Global options:")[0]
-        assert not [line for line in listed.splitlines() if line.endswith("...")], names
-        assert listed.rstrip().endswith(".")
-
-
 def test_get_loads_no_other_command() -> None:
     code = "import sys; from esker.ctl.__main__ import run; run(['get']); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

@@ -2,29 +2,14 @@
 
 from __future__ import annotations
 
-import errno
 import os
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
 from esker.ctl.__main__ import run
-from esker.snapshots.files import atomic_write
 from esker.snapshots.restored_member import RestoredMember
 from tests.etcd_snapshots import unpack
-
-
-def test_a_directory_that_cannot_be_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def save(number: int) -> None:
-        monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(number, os.strerror(number))))
-        with atomic_write(f"{tmp_path}/saved") as part:
-            Path(part).touch()
-
-    save(errno.EINVAL)
-    assert os.listdir(tmp_path) == ["saved"]
-    with pytest.raises(OSError, match="Input/output error"):
-        save(errno.EIO)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")

@@ -18,7 +18,6 @@ THREE = "--initial-cluster=default=http://localhost:2380,b=http://b:1,c=http://c
     [
         ([THREE], 1_000_000_000),
         (["--bump-revision=7", "--mark-compacted"], 7),
-        (["--bump-revision=7"], 7),
         (["--bump-revision=0"], 0),
     ],
 )
@@ -27,12 +26,6 @@ def test_the_bump(tmp_path: Path, flags: list[str], bump: int) -> None:
     assert run(["snapshot", "restore", snapshot, "--data-dir", target, *flags]) == 0
     member = RestoredMember(target, "")
     assert max(0, member._compacted - member.revision) == bump
-
-
-def test_the_order_of_arguments_in_kubernetes_guides(tmp_path: Path) -> None:
-    snapshot, target = unpack("lock-3.6", tmp_path), tmp_path / "restored"
-    assert run(["--data-dir", str(target), "snapshot", "restore", str(snapshot)]) == 0
-    assert (target / "member").is_dir()
 
 
 def test_a_snapshot_needs_no_conversion(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

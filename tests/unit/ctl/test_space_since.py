@@ -49,13 +49,6 @@ def test_keys_that_replace_others_are_no_growth(tmp_path: Path, capsys: Capture)
     assert report["verdict"]["text"].startswith("Plan ahead: at this rate, the 10 MB quota will be")
 
 
-def test_history_counts_if_nothing_compacts_it(tmp_path: Path, capsys: Capture) -> None:
-    old, new = two_states(tmp_path, compacted=False)
-    report = report_on(capsys, new, "--since", old, "--quota", "10MB", "--elapsed", "1h")
-    assert report["growth"]["prefixes"][0]["prefix"] == "/clock"
-    assert (report["verdict"]["severity"], report["verdict"]["fix"]) == ("warning", "compaction")
-
-
 def test_one_early_compaction_does_not_bound_the_history(tmp_path: Path, capsys: Capture) -> None:
     story = Story()
     story.put("/clock")

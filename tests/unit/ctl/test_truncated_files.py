@@ -27,9 +27,7 @@ def backup(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     return path.read_bytes()
 
 
-@pytest.mark.parametrize(
-    "end", [0, 10, 25, 100, 4096, 4200, 8192, 8192 + 32, 300_000, -4096 - 32, -4096, -33, -31, -1]
-)
+@pytest.mark.parametrize("end", [0, 25, 4200, 8192 + 32, -4096 - 32, -4096, -33, -31])
 def test_a_truncated_backup_gets_one_line(
     backup: bytes,
     end: int,

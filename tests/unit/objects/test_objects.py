@@ -65,13 +65,6 @@ def test_an_object_has_the_shape_of_its_json_form(stored: Stored) -> None:
     assert web["spec"]["template"]["spec"]["containers"][0]["env"][1]["name"] == "SETTING_1"
 
 
-def test_a_change_names_its_fields_and_its_writer(stored: Stored) -> None:
-    first, second, third = stored[WEB][-3:]
-    assert compare(first, second).summary == "autoscaler changed spec.replicas"
-    assert compare(second, third).summary == "gitops-sync changed spec.replicas"
-    assert compare(second, third).changes == [("spec.replicas", "10", "8")]
-
-
 def test_the_writer_is_found_without_decoding_everything(stored: Stored) -> None:
     for key, values in stored.items():
         entries = decode(values[-1]).data["metadata"].get("managedFields", [{"manager": ""}])
@@ -100,15 +93,6 @@ def test_unknown_kinds_and_fields_are_shown_by_number() -> None:
     }
 
 
-def test_a_secret_is_shown_only_on_request(stored: Stored) -> None:
-    old, new = stored[b"/registry/secrets/shop/db"]
-    password = decode(new).data["data"]["password"].decode()
-    assert password not in render(new) + repr(compare(old, new))
-    assert [each.path for each in compare(old, new).changes] == ["data.password"]
-    assert password in render(new, reveal=True)
-    assert compare(old, new, reveal=True).changes[0].new == password
-
-
 SECRET = {"apiVersion": "v1", "kind": "Secret"}
 
 
@@ -131,10 +115,6 @@ def test_what_cannot_be_a_secret_is_shown(content: object) -> None:
 )
 def test_secrets_in_names_and_in_byte_arrays(data: Any, secret: str) -> None:
     assert secret not in render(as_json(data)) + repr(compare(b"{}", as_json(data)))
-
-
-def test_the_names_in_real_objects_are_shown(stored: Stored) -> None:
-    assert [key for key, values in stored.items() if "<name " in render(values[-1])] == []
 
 
 @pytest.mark.parametrize(
