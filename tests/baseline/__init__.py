@@ -1,13 +1,21 @@
-"""The baseline: the oldest commit whose files and peers every later build must work with.
+"""Files that earlier builds wrote, which every later build must open. Never change or drop one.
 
-`files.tar.xz` has what it wrote for a lone member named `old`:
+Each archive is named after its commit. The data directories lack the WAL's preallocated space.
 
-    data/          the data directory, without the WAL's preallocated space
+    data/          the data directory of a lone member
     snapshot.db    from `eskerctl snapshot save`
-    backup/        from `eskerctl backup run`
+    backup/        from `eskerctl backup run`, with change files after its snapshot
+    cluster/       only in e7bb3e32: the data directories of n1, n2 and n3, at PEER_PORTS
 
-The member has the keys in VALUES, a deleted key, a lease, and a user `ann` with the role `reader`.
-It is compacted at revision 3.
+550c9a85 has keys, a deleted key, a lease, and a user `ann` with the role `reader`. It is compacted
+at revision 3.
+
+e7bb3e32 has the same data in all four places, except that no snapshot holds the cluster's quota.
+Authentication is enabled, and the passwords are `secret-of-root` and `secret-of-ann`. A compaction
+at revision 16 had begun when the snapshots were taken, and was still unfinished when the members
+were killed.
+
+The expected values are those that the builds reported themselves.
 """
 
 from __future__ import annotations
@@ -15,15 +23,61 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-COMMIT = "550c9a85d2ffaa5c52c37f0d693dcd05b2530c2e"
-VALUES = {b"big": b"b" * 9000, b"color": b"c3", b"empty": b"", b"k" * 200: b"long", b"leased": b"v"}
-LEASE_ID = 0x10655A825B9C447C
-HASH_KV = 2942994471
-"""The HashKV that the member returned."""
+COMMIT = "e7bb3e32cdc44a38311f950071caef6622f11615"
+"""The baseline: the last release, whose members must work beside this build's."""
+PROTOCOL_VERSION = 3
+"""The baseline's."""
+
+PEER_PORTS = (22391, 22392, 22393)
+
+OF_550C9A85 = {
+    "values": {
+        b"big": b"b" * 9000,
+        b"color": b"c3",
+        b"empty": b"",
+        b"k" * 200: b"long",
+        b"leased": b"v",
+    },
+    "lease": 0x10655A825B9C447C,
+    "hash": 2942994471,
+}
+
+OF_E7BB3E32 = {
+    # key, value, create revision, mod revision, version, lease
+    "keys": [
+        (b"big", b"b" * 9000, 13, 13, 1, 0),
+        (b"color", b"green", 3, 19, 10, 0),
+        (b"empty", b"", 14, 14, 1, 0),
+        (b"jobs/1", b"j", 15, 15, 1, 0),
+        (b"jobs/2", b"j", 21, 21, 1, 0),
+        (b"leased", b"v", 2, 2, 1, 7),
+        (b"leased/later", b"v", 20, 20, 1, 8),
+    ],
+    # revision: the values from `color` to `deleted`
+    "history": {16: [b"c7", b"x"], 17: [b"red", b"x"], 18: [b"red"], 19: [b"green"]},
+    # hash, compacted revision, revision
+    "hash": (1725420667, 16, 21),
+    # ID: granted TTL, key
+    "leases": {7: (100_000, b"leased"), 8: (200_000, b"leased/later")},
+    # In the form of the JSON API: read `color`, and read and write the prefix `jobs/`.
+    "reader": [
+        {"key": "Y29sb3I="},
+        {"permType": "READWRITE", "key": "am9icy8=", "range_end": "am9iczA="},
+    ],
+    "quota": 64 << 20,
+    "prefix quota": {
+        "prefix": "am9icy8=",
+        "max_bytes": "1000000",
+        "max_keys": "2",
+        "used_bytes": "14",
+        "used_keys": "2",
+    },
+    "member IDs": [4096883051771722118, 12007743783098012228, 14877693199546081291],
+}
 
 
-def unpack(directory: Path) -> None:
-    with tarfile.open(Path(__file__).with_name("files.tar.xz")) as archive:
+def unpack(commit: str, directory: Path) -> None:
+    with tarfile.open(Path(__file__).with_name(f"{commit}.tar.xz")) as archive:
         for entry in archive:
             if content := archive.extractfile(entry):
                 (directory / entry.name).parent.mkdir(parents=True, exist_ok=True)

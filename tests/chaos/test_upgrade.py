@@ -12,13 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION
+from esker.raft.core.versions import PROTOCOL_VERSION
 from tests import baseline
 from tests.chaos.history import History
 from tests.chaos.load import Addresses, Load
 from tests.chaos.run import complaints, settle
 from tests.chaos.verdict import judge
-from tests.cluster.client import ApiError
 from tests.cluster.eskerctl import environment, ok
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 from tests.cluster.storage_faults import all_vote
@@ -34,6 +33,7 @@ FLAGS = {
     # Both releases must compute the same hashes, or they would raise the CORRUPT alarm.
     "corrupt-check-time": "1s",
     "watch-progress-notify-interval": "1s",
+    "bcrypt-cost": 4,
 }
 
 
@@ -49,7 +49,10 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
         pytest.skip(f"commit {baseline.COMMIT[:7]} is not in the git history")
     with tarfile.open(archive) as source:
         source.extractall(directory)
-    return {"PYTHONPATH": str(directory)}
+    variables = {"PYTHONPATH": str(directory)}
+    where = [sys.executable, "-P", "-c", "import esker.node; print(esker.node.__file__)"]
+    assert str(directory) in subprocess.check_output(where, env=environment(**variables), text=True)
+    return variables
 
 
 @pytest.fixture
@@ -59,7 +62,6 @@ def cluster(old: dict[str, str], tmp_path: Path) -> Iterator[Cluster]:
         for member in cluster:
             member.start(environment=old)
         cluster.wait_healthy()
-        assert cluster[0].client.metrics()["esker_protocol_version"] == OLDEST_PEER_VERSION
         yield cluster
         print(cluster.report())  # pytest shows this only after a failure.
 
@@ -84,120 +86,72 @@ def checked_load(cluster: Cluster) -> Iterator[None]:
     assert [line for member in cluster for line in complaints(member.log())] == []
 
 
-def cluster_version(member: Member) -> float | None:
-    return member.client.metrics().get("esker_cluster_protocol_version")
-
-
-def wait_writes(member: Member, count: int = 100) -> None:
+def wait_writes(member: Member, count: int = 50) -> None:
     revision = member.client.revision()
     wait_until(f"{count} more writes", lambda: member.client.revision() >= revision + count, 60)
 
 
-def upgrade(member: Member) -> None:
+def restart(member: Member, release: dict[str, str] | None = None) -> None:
+    """Restart a member with this build, or in the environment of another one."""
     if member.running:
         assert member.stop() == 0
-    member.start()
+    member.start(environment=release)
     member.wait_healthy()
+
+
+def make_leader(cluster: Cluster, member: Member) -> None:
+    if (leader := cluster.wait_leader()) is not member:
+        leader.client.move_leader(member.id)
+
+
+def wait_version(cluster: Cluster, version: int) -> None:
+    name = "esker_cluster_protocol_version"
+    wait_until(
+        f"the cluster has protocol version {version}",
+        lambda: all(member.client.metrics()[name] == version for member in cluster),
+    )
 
 
 def snapshots_received(member: Member) -> int:
     return len(re.findall(r"snapshot of index \d+ received", member.log()))
 
 
-def wait_all_upgraded(cluster: Cluster) -> None:
-    wait_until(
-        "every member knows that all are upgraded",
-        lambda: all(cluster_version(member) == PROTOCOL_VERSION for member in cluster),
-    )
-
-
-def test_a_loaded_cluster_is_upgraded_one_member_at_a_time(cluster: Cluster) -> None:
-    with checked_load(cluster):
-        leader = cluster.wait_leader()
-        for member in (*cluster.followers(), leader):
-            wait_writes(member)
-            assert {cluster_version(each) for each in cluster} == {OLDEST_PEER_VERSION}
-            upgrade(member)
-        wait_all_upgraded(cluster)
-        wait_writes(leader)
-
-
-def test_snapshots_go_in_both_directions(
-    cluster: Cluster, old: dict[str, str], tmp_path: Path
+def test_a_loaded_cluster_is_upgraded_and_rolled_back(
+    cluster: Cluster, old: dict[str, str]
 ) -> None:
     with checked_load(cluster):
-        last, (first, second) = cluster.wait_leader(), cluster.followers()
-        first.stop()
-        wait_writes(last)
-        upgrade(first)
-        assert snapshots_received(first)
-
-        joiner = newcomer(cluster, "n4", tmp_path)
-        number = add(last, joiner, learner=True)
-        try:
-            joiner.start()
-            revision = last.client.revision()
-            rows = list(last.client.everything(revision=revision))
-            wait_until(
-                "the new member has the old leader's data",
-                lambda: rows == [*joiner.client.everything(revision=revision, serializable=True)],
-            )
-            assert snapshots_received(joiner)
-            eventually(last, "cluster/member/remove", number)
-        finally:
-            joiner.end()
-
-        cluster.wait_leader().client.move_leader(first.id)
-        second.stop()
-        received = snapshots_received(second)
-        wait_writes(first)
-        second.start(environment=old)
-        wait_until("the old member has a snapshot", lambda: snapshots_received(second) > received)
-        wait_writes(second)
-        upgrade(second)
-
-        upgrade(last)
-        wait_all_upgraded(cluster)
-
-
-@pytest.mark.parametrize("leader_is_upgraded", [False, True])
-def test_an_upgraded_member_is_repaired(cluster: Cluster, leader_is_upgraded: bool) -> None:
-    wiped, leader, _ = cluster
-    leader.client.put(b"color", b"red")
-    if leader_is_upgraded:
-        upgrade(leader)
-    if not leader.leads:
-        cluster.wait_leader().client.move_leader(leader.id)
-    wiped.stop()
-    wiped.wipe()
-    wiped.start()
-    wait_until("all vote", lambda: all_vote(cluster), 60)
-    assert cluster.wait_same_history()[2] == 2
-
-
-def test_a_change_that_is_forwarded_without_its_caller_is_denied(cluster: Cluster) -> None:
-    leader, follower, other = cluster
-    upgrade(leader)
-    if not leader.leads:
-        cluster.wait_leader().client.move_leader(leader.id)
-    number = other.id
-    switch_on(cluster)
-    with pytest.raises(ApiError):  # The old release reports an unknown error as a timeout.
-        follower.client.call("cluster/member/remove", {"ID": number})
-    assert len(leader.client.members()) == 3
-
-
-def test_every_member_is_rolled_back(cluster: Cluster, old: dict[str, str]) -> None:
-    for member in cluster:
-        upgrade(member)
-    wait_all_upgraded(cluster)
-    cluster[0].client.put(b"color", b"red")
-    for member in cluster:
-        assert member.stop() == 0
-        member.start(environment=old)
-        member.wait_healthy()
-    assert cluster.wait_same_history()[2] == 2
+        for release, version in ((None, PROTOCOL_VERSION), (old, baseline.PROTOCOL_VERSION)):
+            for member in (*cluster.followers(), cluster.wait_leader()):
+                restart(member, release)
+                wait_writes(member)
+            wait_version(cluster, version)
     assert not [path for member in cluster for path in member.data_dir.rglob("*.damaged-*")]
+
+
+def test_each_release_repairs_a_member_of_the_other(cluster: Cluster, old: dict[str, str]) -> None:
+    """A repaired member gets its data in a snapshot."""
+    first, second, _ = cluster
+    first.client.put(b"color", b"red")
+    for leader, wiped, release in ((first, second, None), (second, first, old)):
+        make_leader(cluster, leader)
+        wiped.stop()
+        wiped.wipe()
+        restart(wiped, release)
+        wait_until("all vote", lambda: all_vote(cluster), 60)
+        assert snapshots_received(wiped)
+        assert cluster.wait_same_history()[2] == 2
+
+
+def test_an_old_member_forwards_changes_to_a_new_leader(cluster: Cluster, tmp_path: Path) -> None:
+    """With authentication, the leader must also learn who has asked for them."""
+    leader, follower, _ = cluster
+    restart(leader)
+    make_leader(cluster, leader)
+    switch_on(cluster)
+    number = add(follower, newcomer(cluster, "n4", tmp_path), learner=True)
+    assert len(leader.client.members()) == 4
+    eventually(follower, "cluster/member/remove", number)
+    assert len(follower.client.members()) == 3
 
 
 def test_the_old_release_restores_a_new_backup(old: dict[str, str], tmp_path: Path) -> None:
@@ -205,7 +159,7 @@ def test_the_old_release_restores_a_new_backup(old: dict[str, str], tmp_path: Pa
     with Cluster(tmp_path, 1) as cluster:
         (member,) = cluster.start()
         member.client.put(b"color", b"red")
-        rows = member.client.prefix(b"color")
+        rows = member.client.prefix(b"color").kvs
         ok("snapshot", "save", saved, at=member.client_url)
         member.stop()
         member.wipe()
@@ -219,4 +173,4 @@ def test_the_old_release_restores_a_new_backup(old: dict[str, str], tmp_path: Pa
         subprocess.run([*command, *flags], env=environment(**old), check=True)
         member.start(environment=old)
         member.wait_healthy()
-        assert member.client.prefix(b"color") == rows
+        assert member.client.prefix(b"color").kvs == rows

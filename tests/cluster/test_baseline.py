@@ -1,39 +1,127 @@
-"""A member starts from everything that the baseline wrote."""
+"""Members start from everything that earlier builds wrote."""
 
 from __future__ import annotations
 
 import shutil
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from esker.bbolt.reader import BboltFile
+from esker.launcher import initial_cluster
 from tests import baseline
 from tests.cluster import eskerctl
+from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.conftest import NewCluster
+from tests.cluster.harness import Member, wait_until
 from tests.cluster.operating import restore
 
 pytestmark = pytest.mark.gate
 
+SOURCES = pytest.mark.parametrize("source", ["data", "snapshot.db", "backup"])
 
-@pytest.mark.parametrize("source", ["data", "snapshot.db", "backup"])
-def test_a_member_starts_from_the_files_of_the_baseline(
-    new_cluster: NewCluster, tmp_path: Path, source: str
-) -> None:
-    baseline.unpack(tmp_path)
-    (member,), path = new_cluster(1), tmp_path / source
-    if source == "backup":
-        path = tmp_path / "latest.db"
-        eskerctl.ok(
-            "backup", "restore", str(tmp_path / source), str(path), "--bump-revision=0", at=""
-        )
-    if source == "data":
+
+def start_from(member: Member, path: Path) -> None:
+    if path.name == "backup":
+        backup, path = path, path.with_name("latest.db")
+        eskerctl.ok("backup", "restore", str(backup), str(path), "--bump-revision=0", at="")
+    if path.is_dir():
         shutil.copytree(path, member.data_dir)
     else:
         restore(member, path, member, options=["--bump-revision=0"])
     member.start()
+
+
+@SOURCES
+def test_the_files_of_550c9a85(new_cluster: NewCluster, tmp_path: Path, source: str) -> None:
+    baseline.unpack("550c9a85", tmp_path)
+    (member,), expected = new_cluster(1), baseline.OF_550C9A85
+    start_from(member, tmp_path / source)
     member.wait_healthy()
-    assert {kv.key: kv.value for kv in member.client.everything()} == baseline.VALUES
-    assert baseline.HASH_KV in member.client.hash_kv()
-    at = member.client_url
-    assert "Roles: reader" in eskerctl.ok("user", "get", "ann", at=at)
-    assert "leased" in eskerctl.ok("lease", "timetolive", "--keys", f"{baseline.LEASE_ID:x}", at=at)
+    client = member.client
+    assert {kv.key: kv.value for kv in client.everything()} == expected["values"]
+    assert client.hash_kv()[0] == expected["hash"]
+    assert client.call("auth/user/get", {"name": "ann"})["roles"] == ["reader"]
+    lease = client.call("lease/timetolive", {"ID": expected["lease"], "keys": True})
+    assert lease["keys"] == [b64(b"leased")]
+
+
+def log_in(client: Client, name: str) -> None:
+    client.token = ""
+    login = {"name": name, "password": f"secret-of-{name}"}
+    client.token = client.call("auth/authenticate", login)["token"]
+
+
+def has_finished_compacting(client: Client) -> bool:
+    leaves = BboltFile(b"".join(client.snapshot())).leaves(b"meta")
+    meta = dict(row for leaf in leaves for row in leaf.rows)
+    return meta.get(b"finishedCompactRev") == meta[b"scheduledCompactRev"]
+
+
+def check_e7bb3e32(member: Member, *, is_restored: bool = False) -> None:
+    member.wait_healthy()
+    client, expected = member.client, baseline.OF_E7BB3E32
+    log_in(client, "ann")
+    assert client.get(b"color")
+    with pytest.raises(ApiError, match="permission denied"):
+        client.get(b"big")
+
+    log_in(client, "root")
+    wait_until("the compaction has finished", lambda: has_finished_compacting(client))
+    assert list(client.everything()) == expected["keys"]
+    for revision, values in expected["history"].items():
+        assert [kv.value for kv in client.range(b"color", b"e", revision=revision).kvs] == values
+    with pytest.raises(ApiError, match="compacted"):
+        client.get(b"color", revision=min(expected["history"]) - 1)
+    assert client.hash_kv() == expected["hash"]
+    for number, (ttl, key) in expected["leases"].items():
+        lease = client.call("lease/timetolive", {"ID": number, "keys": True})
+        assert (int(lease["grantedTTL"]), lease["keys"]) == (ttl, [b64(key)])
+    assert client.call("auth/role/get", {"role": "reader"})["perm"] == expected["reader"]
+    quota = client.call("maintenance/quota", {})
+    replicated = int(quota["quota"]) if quota.get("replicated") else None
+    assert replicated == (None if is_restored else expected["quota"])
+    assert client.call("maintenance/quota/prefix", {})["prefixes"] == [expected["prefix quota"]]
+
+
+@SOURCES
+def test_the_files_of_e7bb3e32(new_cluster: NewCluster, tmp_path: Path, source: str) -> None:
+    baseline.unpack("e7bb3e32", tmp_path)
+    (member,) = new_cluster(1)
+    start_from(member, tmp_path / source)
+    check_e7bb3e32(member, is_restored=source != "data")
+
+
+@pytest.fixture
+def peer_ports() -> Iterator[tuple[int, ...]]:
+    """The ports in the stored peer URLs. A UDP socket locks them against another test run."""
+    with socket.socket(type=socket.SOCK_DGRAM) as lock:
+
+        def acquire() -> bool:
+            with suppress(OSError):
+                lock.bind(("127.0.0.1", baseline.PEER_PORTS[0]))
+            return bool(lock.getsockname()[1])
+
+        wait_until("the stored peer ports are free", acquire)
+        yield baseline.PEER_PORTS
+
+
+def test_the_cluster_of_e7bb3e32(
+    peer_ports: tuple[int, ...], new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    baseline.unpack("e7bb3e32", tmp_path)
+    cluster = new_cluster(3)
+    for member, port in zip(cluster, peer_ports, strict=True):
+        member.peer_url = f"http://127.0.0.1:{port}"
+    for member in cluster:
+        member.flags["initial-cluster"] = initial_cluster(cluster)
+        start_from(member, tmp_path / "cluster" / member.name)
+    for member in cluster:
+        check_e7bb3e32(member)
+    # A member that had rejected its files would have been repaired, and have a new ID.
+    assert [member.id for member in cluster] == baseline.OF_E7BB3E32["member IDs"]
+    cluster[0].client.put(b"color", b"blue")
+    assert cluster.wait_same_history()[2] == 22

@@ -47,8 +47,6 @@ def read(name: str) -> bytes:
     return lzma.decompress((Path(__file__).parent / f"{name}.db.xz").read_bytes())
 
 
-
-
 def in_lmdb_format(snapshot: Path) -> Path:
     """Write the snapshot beside itself in the format of a member's database, with a digest."""
     target = f"{snapshot}.esker"

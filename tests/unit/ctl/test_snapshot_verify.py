@@ -26,7 +26,7 @@ Verify = Callable[[str], dict[str, str]]
 @pytest.fixture(autouse=True)
 def files(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     with quick_folder() as folder:
-        baseline.unpack(folder)
+        baseline.unpack("550c9a85", folder)
         monkeypatch.chdir(folder)
         yield
 
