@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 
-import msgspec
-
 from esker.node.membership.decision import Action, Decision, Reason, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report, Urls
 from esker.node.membership.peers import (
@@ -33,10 +31,7 @@ async def ask(discovery: Discovery, urls: Iterable[str], tell: bytes = b"") -> l
     reports = []
     for url, reply in (await discovery.ask(sorted(urls), tell=tell)).items():
         with suppress(ValueError):  # Whatever listens there is not a member.
-            state = read_description(reply.description)
-            if reply.member:  # Protocol version 2 has the member's ID only here.
-                state = msgspec.structs.replace(state, cluster=reply.cluster, member=reply.member)
-            reports.append(Report(state, url))
+            reports.append(Report(read_description(reply.description), url))
     return reports
 
 

@@ -137,8 +137,7 @@ def on_heartbeat(raft: Raft, message: Message) -> None:
     """
     raft.follow(message.sender)
     log, commit, term = raft.log, message.commit, message.log_term
-    # Earlier releases send no term.
-    if term and log.committed < commit <= log.last_index() and log.term(commit) != term:
+    if log.committed < commit <= log.last_index() and log.term(commit) != term:
         raise EntriesLost(
             f"this member had acknowledged entry {commit} of term {term}, but its log now has one"
             f" of term {log.term(commit)} there"

@@ -26,6 +26,8 @@ from esker.raft.net.handshake import (
     HelloReply,
     StreamKind,
     Verdict,
+    explain_versions,
+    is_too_old,
     read_confirmation,
     read_hello,
 )
@@ -56,6 +58,10 @@ class Discovery:
                 transport, reply = await greet(self._sockets, address, Hello.discover())
         except (OSError, HandshakeRejected) as error:
             self.failures[url] = str(error) or type(error).__name__
+            return None
+        if is_too_old(reply):  # Its description would be misread.
+            self.failures[url] = explain_versions(reply)
+            transport.abort()
             return None
         if tell and not transport.is_closing():
             transport.write(Confirmation(reply.challenge, tell).pack())

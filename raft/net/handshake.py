@@ -233,6 +233,15 @@ def is_too_old(theirs: Hello | HelloReply) -> bool:
     return theirs.protocol < OLDEST_PEER_VERSION
 
 
+def explain_versions(theirs: Hello | HelloReply) -> str:
+    """Like `explain`, if either side has dropped the other's protocol version."""
+    return (
+        f"speaks protocol version {theirs.protocol} and this member {PROTOCOL_VERSION}, which are"
+        " too far apart; upgrade the cluster one release at a time, or stop all members and upgrade"
+        " them together"
+    )
+
+
 def judge(identity: PeerIdentity, hello: Hello) -> Verdict:
     """The verdict on a Hello. The cluster ID comes first: member IDs mean nothing outside it."""
     cluster, member, membership = identity
@@ -262,10 +271,7 @@ def explain(identity: PeerIdentity, theirs: Hello | HelloReply, verdict: int) ->
     if theirs.version != VERSION:
         return f"uses handshake version {theirs.version}, but this member uses {VERSION}"
     if verdict == Verdict.WRONG_VERSION:
-        return (
-            f"speaks protocol version {theirs.protocol} and this member {PROTOCOL_VERSION}, which"
-            " are too far apart; upgrade the cluster one release at a time"
-        )
+        return explain_versions(theirs)
     if verdict == Verdict.WRONG_CLUSTER:
         return (
             f"belongs to cluster {theirs.cluster:x}, ours is {identity.cluster:x}; members must be"

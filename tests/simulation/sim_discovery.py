@@ -48,11 +48,8 @@ class SimDiscovery:
             reply = HelloReply(VERSION, Verdict.ACCEPTED, description=responder.description())
             told, context = responder.told, responder.context
         elif endpoint := network.endpoints.get(host):
-            ids, description = (
-                (other.parts.cluster_id, other.number),
-                endpoint.membership.describe(),
-            )
-            reply = HelloReply(VERSION, Verdict.ACCEPTED, *ids, description=description)
+            description = endpoint.membership.describe()
+            reply = HelloReply(VERSION, Verdict.ACCEPTED, description=description)
             told, context = endpoint.told, network.context
             if transport := network.endpoints.get(own):
                 transport.redial(endpoint)

@@ -82,7 +82,7 @@ def test_a_commit_past_the_last_index_stops_the_member() -> None:
     """This member has acknowledged these entries, and then lost them from its log."""
     core = Core(terms=(1,))
     with pytest.raises(EntriesLost, match="its log now ends at 1"):
-        core.step(MessageType.HEARTBEAT, 2, 1, commit=2)
+        core.step(MessageType.HEARTBEAT, 2, 1, commit=2, log_term=1)
 
 
 def test_a_heartbeat_does_not_commit_the_stale_entries_of_an_older_copy() -> None:

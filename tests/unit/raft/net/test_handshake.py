@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from esker.raft.core.versions import OLDEST_PEER_VERSION
 from esker.raft.net.handshake import (
     CHALLENGE_BYTES,
     DESCRIPTION_BYTES_MAX,
@@ -84,9 +85,9 @@ def test_challenges_are_new_each_time() -> None:
         (GOOD._replace(kind=StreamKind.SNAPSHOT, sender=3), Verdict.ACCEPTED),
         (Hello.discover(), Verdict.ACCEPTED),
         (GOOD._replace(version=VERSION + 1), Verdict.WRONG_VERSION),
-        (GOOD._replace(protocol=2), Verdict.ACCEPTED),
+        (GOOD._replace(protocol=OLDEST_PEER_VERSION), Verdict.ACCEPTED),
         (GOOD._replace(protocol=200), Verdict.ACCEPTED),
-        (GOOD._replace(protocol=1), Verdict.WRONG_VERSION),
+        (GOOD._replace(protocol=OLDEST_PEER_VERSION - 1), Verdict.WRONG_VERSION),
         (GOOD._replace(cluster=0xD), Verdict.WRONG_CLUSTER),
         (GOOD._replace(receiver=4), Verdict.WRONG_MEMBER),
         (GOOD._replace(sender=4), Verdict.UNKNOWN_SENDER),

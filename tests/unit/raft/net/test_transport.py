@@ -12,6 +12,7 @@ import uvloop
 from esker.raft.codec import encode_message
 from esker.raft.core.types import Entry
 from esker.raft.net.accepting import HANDSHAKES_MAX, IncomingHandshake
+from esker.raft.net.discovery import Discovery
 from esker.raft.net.framing import FrameType, pack_frame
 from esker.raft.net.handshake import (
     VERSION,
@@ -422,6 +423,10 @@ async def test_both_sides_log_that_their_releases_are_too_far_apart(
     one.dial(2, two.url)
     await eventually(lambda: caplog.text.count("upgrade the cluster one release at a time") == 2)
     assert one.transport.active_since(2) is None
+    discovery = Discovery(PlainSockets())
+    monkeypatch.setattr("esker.raft.net.discovery.TIMEOUT_SECONDS", 60)
+    assert await discovery.ask([two.url]) == {}
+    assert "too far apart" in discovery.failures[two.url]
 
 
 @pytest.mark.parametrize("verdict", [Verdict.UNKNOWN_SENDER, Verdict.REMOVED_SENDER])
