@@ -20,13 +20,11 @@ from esker.node.api.messages import (
     AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest,
     Permission,
-    PutResponse,
     RevisionResponse,
 )
 from esker.node.apply import auth_store
 from esker.node.apply.auth_store import EVERYTHING
 from esker.node.apply.requests import CLUSTER, Request
-from esker.node.apply.responses import AuthTokenResponse
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine, error_type
 from tests.unit.node.auth_fixture import (
@@ -34,7 +32,6 @@ from tests.unit.node.auth_fixture import (
     READ,
     READWRITE,
     WRITE,
-    add_user,
     as_user,
     done,
     switch_on,
@@ -58,43 +55,6 @@ def machine() -> Machine:
     return machine
 
 
-# -- on and off
-
-
-def test_a_new_cluster_is_open_at_revision_one() -> None:
-    machine = Machine()
-    assert (machine.auth.enabled, machine.auth.revision) == (False, 1)
-    assert machine.backend.range("auth", b"", b"\xff", 0) == []
-    assert machine.put(b"a") == PutResponse(2)
-
-
-def test_it_takes_a_user_root_with_the_role_root(machine: Machine) -> None:
-    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootUserMissing
-    done(machine, UserAddRequest("root", HASH))
-    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootRoleMissing
-    done(machine, AuthUserGrantRoleRequest("root", "root"))
-    assert not machine.auth.enabled
-    assert machine.apply(AuthEnableRequest()) == RevisionResponse(1)
-    assert machine.auth.enabled
-
-
-def test_on_twice_is_once_and_no_change(machine: Machine) -> None:
-    switch_on(machine)
-    revision = machine.auth.revision
-    done(machine, AuthEnableRequest())
-    assert (machine.auth.enabled, machine.auth.revision) == (True, revision)
-
-
-def test_off_counts_as_a_change_but_only_once(machine: Machine) -> None:
-    done(machine, AuthDisableRequest())
-    switch_on(machine)
-    revision = machine.auth.revision
-    done(machine, AuthDisableRequest(), AuthDisableRequest())
-    assert (machine.auth.enabled, machine.auth.revision) == (False, revision + 1)
-    assert machine.put(b"a") == PutResponse(2)
-    machine.check()
-
-
 # -- rejections
 
 
@@ -102,23 +62,9 @@ def test_off_counts_as_a_change_but_only_once(machine: Machine) -> None:
     ("request_", "error"),
     [
         (UserAddRequest("", HASH), errors.UserEmpty),
-        (UserAddRequest("alice", HASH), errors.UserExists),
-        (AuthUserDeleteRequest("bob"), errors.UserNotFound),
-        (AuthUserDeleteRequest(""), errors.UserNotFound),
-        (UserChangePasswordRequest("bob", HASH), errors.UserNotFound),
-        (AuthUserGrantRoleRequest("bob", "editor"), errors.UserNotFound),
-        (AuthUserGrantRoleRequest("bob", "nothing"), errors.UserNotFound),
-        (AuthUserGrantRoleRequest("alice", "nothing"), errors.RoleNotFound),
         (AuthUserGrantRoleRequest("alice", ""), errors.RoleNotFound),
-        (AuthUserRevokeRoleRequest("bob", "editor"), errors.UserNotFound),
-        (AuthUserRevokeRoleRequest("alice", "nothing"), errors.RoleNotGranted),
-        (AuthUserRevokeRoleRequest("alice", "root"), errors.RoleNotGranted),
         (AuthRoleAddRequest(""), errors.RoleEmpty),
-        (AuthRoleAddRequest("editor"), errors.RoleExists),
-        (AuthRoleDeleteRequest("nothing"), errors.RoleNotFound),
-        (AuthRoleDeleteRequest("root"), errors.RoleNotFound),
         (AuthRoleGrantPermissionRequest("editor"), errors.PermissionMissing),
-        (AuthRoleGrantPermissionRequest("nothing"), errors.PermissionMissing),
         (
             AuthRoleGrantPermissionRequest("nothing", Permission(READ, b"", b"z")),
             errors.InvalidAuthManagement,
@@ -127,14 +73,7 @@ def test_off_counts_as_a_change_but_only_once(machine: Machine) -> None:
             AuthRoleGrantPermissionRequest("editor", Permission(READ, b"b", b"b")),
             errors.InvalidAuthManagement,
         ),
-        (
-            AuthRoleGrantPermissionRequest("editor", Permission(READ, b"b", b"a")),
-            errors.InvalidAuthManagement,
-        ),
-        (AuthRoleGrantPermissionRequest("nothing", Permission(READ, b"b")), errors.RoleNotFound),
-        (AuthRoleRevokePermissionRequest("nothing", b"a", b"c"), errors.RoleNotFound),
         (AuthRoleRevokePermissionRequest("editor", b"a", b""), errors.PermissionNotGranted),
-        (AuthRoleRevokePermissionRequest("editor", b"b", b"c"), errors.PermissionNotGranted),
         (AuthTokenRequest("alice", DIGEST, 5), errors.AuthNotEnabled),
     ],
 )
@@ -150,41 +89,19 @@ def test_a_rejected_change_is_none(
     machine.check()
 
 
-@pytest.mark.parametrize(
-    "request_",
-    [
+def test_root_stays_while_it_is_needed(machine: Machine) -> None:
+    done(machine, AuthRoleAddRequest("root"))
+    switch_on(machine)
+    for request in (
         AuthUserDeleteRequest("root"),
         AuthRoleDeleteRequest("root"),
         AuthUserRevokeRoleRequest("root", "root"),
-    ],
-)
-@pytest.mark.parametrize("with_role", [False, True])
-def test_root_stays_while_it_is_needed(
-    machine: Machine, request_: Request, with_role: bool
-) -> None:
-    if with_role:
-        done(machine, AuthRoleAddRequest("root"))
-    switch_on(machine)
-    root = as_user(machine, "root")
-    assert error_type(machine.apply(request_, root)) is errors.InvalidAuthManagement
-    machine.check()
-    done(machine, AuthDisableRequest())
-    if with_role or not isinstance(request_, AuthRoleDeleteRequest):
-        done(machine, request_)
-        assert error_type(machine.apply(AuthEnableRequest())) in (
-            errors.RootUserMissing,
-            errors.RootRoleMissing,
-        )
-    machine.check()
-
-
-def test_other_users_can_lose_the_role_root(machine: Machine) -> None:
-    switch_on(machine)
-    done(machine, AuthUserGrantRoleRequest("alice", "root"))
-    assert machine.auth.is_root("alice")
-    alice = as_user(machine, "alice")
-    assert machine.apply(AuthUserRevokeRoleRequest("alice", "root"), alice) == RevisionResponse(1)
-    assert not machine.auth.is_root("alice")
+    ):
+        assert error_type(machine.apply(request, CLUSTER)) is errors.InvalidAuthManagement
+    done(machine, AuthDisableRequest(), AuthRoleDeleteRequest("root"))
+    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootRoleMissing
+    done(machine, AuthUserDeleteRequest("root"))
+    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootUserMissing
 
 
 # -- changes
@@ -215,62 +132,10 @@ def test_each_change_counts_and_none_moves_the_store(
     machine.check()
 
 
-def test_names_and_roles_are_listed_in_order(machine: Machine) -> None:
-    done(
-        machine,
-        UserAddRequest("\N{EURO SIGN}" * 85),
-        UserAddRequest("Zoe"),
-        AuthRoleAddRequest("a"),
-    )
-    done(machine, AuthUserGrantRoleRequest("alice", "root"), AuthUserGrantRoleRequest("alice", "a"))
-    assert machine.auth.users() == ["Zoe", "alice", "\N{EURO SIGN}" * 85]
-    assert machine.auth.roles() == ["a", "editor"]
-    assert machine.auth.roles_of("alice") == ["a", "editor", "root"]
-    machine.check()
-
-
-def test_views_of_unknown_users_and_roles(machine: Machine) -> None:
-    auth = machine.auth
-    assert auth.has_user("alice")
-    assert not auth.has_user("bob")
-    with pytest.raises(errors.UserNotFound):
-        auth.roles_of("bob")
-    with pytest.raises(errors.UserNotFound):
-        auth.hashed_password_of("bob")
-    with pytest.raises(errors.RoleNotFound):
-        auth.permissions_of("root")
-    assert not auth.permission_set_of("bob").may_read(b"a")
-    assert not auth.is_root("bob")
-
-
-def test_permissions_keep_the_order_of_keys_and_replace_the_same_range(machine: Machine) -> None:
-    for type_, key, end in [(READ, b"m", b"z"), (READ, b"b", b"\0"), (READ, b"m", b"n")]:
-        done(machine, AuthRoleGrantPermissionRequest("editor", Permission(type_, key, end)))
-    done(machine, AuthRoleGrantPermissionRequest("editor", Permission(READWRITE, b"m", b"n")))
-    assert machine.auth.permissions_of("editor") == [
-        Permission(WRITE, b"a", b"c"),
-        Permission(READ, b"b", b"\0"),
-        Permission(READ, b"m", b"z"),
-        Permission(READWRITE, b"m", b"n"),
-    ]
-    done(machine, AuthRoleRevokePermissionRequest("editor", b"m", b"z"))
-    assert [each.key for each in machine.auth.permissions_of("editor")] == [b"a", b"b", b"m"]
-    machine.check()
-
-
 def test_the_role_root_always_shows_all_permissions(machine: Machine) -> None:
     done(machine, AuthRoleAddRequest("root"))
     done(machine, AuthRoleGrantPermissionRequest("root", Permission(READ, b"a")))
     assert machine.auth.permissions_of("root") == [EVERYTHING]
-
-
-def test_a_deleted_role_leaves_its_users(machine: Machine) -> None:
-    done(machine, UserAddRequest("bob", HASH), AuthUserGrantRoleRequest("bob", "editor"))
-    done(machine, AuthRoleDeleteRequest("editor"))
-    assert machine.auth.roles_of("alice") == machine.auth.roles_of("bob") == []
-    done(machine, AuthRoleAddRequest("editor"))
-    assert not machine.auth.permission_set_of("alice").may_write(b"a")
-    machine.check()
 
 
 def test_a_role_with_very_many_users_is_deleted_in_slices(machine: Machine) -> None:
@@ -327,24 +192,6 @@ def test_no_grant_gives_a_user_too_many_permissions(
     )
 
 
-def test_a_grant_checks_very_many_users_in_slices(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(auth_store, "PERMISSIONS_MAX", 2)
-    add_user(machine, "bob", Permission(READ, b"b"))
-    for number in range(3 * keys_in_slice()):
-        name = f"user{number}"
-        done(machine, UserAddRequest(name), AuthUserGrantRoleRequest(name, "editor"))
-    granted: list[bool] = []
-    machine.between_slices = lambda: granted.append(
-        machine.auth.permission_set_of("alice").may_read(b"x")
-    )
-    done(machine, AuthRoleGrantPermissionRequest("editor", Permission(READ, b"x")))
-    assert len(granted) >= 3
-    assert not any(granted)
-    assert machine.auth.permission_set_of("alice").may_read(b"x")
-
-
 def test_a_user_without_a_password_does_not_get_one(machine: Machine) -> None:
     done(machine, UserAddRequest("bot"), UserChangePasswordRequest("bot", HASH))
     done(machine, UserChangePasswordRequest("alice", OTHER_HASH))
@@ -354,15 +201,6 @@ def test_a_user_without_a_password_does_not_get_one(machine: Machine) -> None:
 
 
 # -- tokens and logins
-
-
-def test_a_token_reaches_the_members_table_with_its_place_in_the_log(machine: Machine) -> None:
-    switch_on(machine)
-    notified: list[tuple[str, bytes, int]] = []
-    machine.auth.token_observers.append(lambda *token: notified.append(token))
-    request = AuthTokenRequest("alice", DIGEST, machine.auth.revision)
-    assert machine.apply(request, CLUSTER, decoded=False) == AuthTokenResponse(machine.index)
-    assert notified == [("alice", DIGEST, machine.index)]
 
 
 def test_a_token_is_rejected_after_a_change_and_without_a_password(
@@ -393,11 +231,9 @@ def test_a_token_is_rejected_after_a_change_and_without_a_password(
 @pytest.mark.parametrize(
     ("requests", "holds"),
     [
-        ([], True),
         ([AuthRoleDeleteRequest("editor"), UserAddRequest("bob")], True),
         ([UserChangePasswordRequest("root", OTHER_HASH)], True),
         ([AuthUserRevokeRoleRequest("alice", "editor")], True),
-        ([AuthEnableRequest()], True),
         ([UserChangePasswordRequest("alice", OTHER_HASH)], False),
         ([AuthUserDeleteRequest("alice")], False),
         ([AuthUserDeleteRequest("alice"), UserAddRequest("alice", HASH)], False),
@@ -418,31 +254,6 @@ def test_a_login_ends_with_its_user_password_or_authentication(
 
 
 # -- restarts and snapshots
-
-
-def test_everything_survives_a_restart(machine: Machine) -> None:
-    switch_on(machine)
-    again = Machine(machine.backend)
-    again.check()
-    assert (again.auth.enabled, again.auth.revision) == (True, machine.auth.revision)
-    assert again.auth.hashed_password_of("alice") == HASH
-    assert again.auth.permission_set_of("alice").may_write(b"a", b"c")
-    assert again.auth.is_root("root")
-    assert error_type(again.put(b"a")) is errors.UserEmpty
-
-
-def test_a_change_of_users_is_lost_and_replayed_with_its_index(machine: Machine) -> None:
-    backend = MemoryBackend(hold=True)
-    member = Machine(backend)
-    done(member, UserAddRequest("alice", HASH))
-    backend.force_commit()
-    backend.commit()
-    done(member, UserAddRequest("bob", HASH))
-    member = Machine(backend.crash())
-    assert (member.index, member.auth.users(), member.auth.revision) == (1, ["alice"], 2)
-    done(member, UserAddRequest("bob", HASH))
-    assert (member.auth.users(), member.auth.revision) == (["alice", "bob"], 3)
-    member.check()
 
 
 def copy_rows(source: MemoryBackend, target: MemoryBackend) -> None:

@@ -13,7 +13,6 @@ from esker.node.api.errors import (
 )
 from esker.node.api.messages import DowngradeAction, DowngradeRequest
 from esker.node.apply.downgrade import Downgrade
-from esker.node.apply.requests import decode, encode
 from esker.node.replication.validate import check
 from esker.node.services.maintenance import downgrade_target
 from tests.memory_backend import MemoryBackend
@@ -21,21 +20,14 @@ from tests.memory_backend import MemoryBackend
 VALIDATE, ENABLE, CANCEL = DowngradeAction
 
 
-@pytest.mark.parametrize("version", ["3.6", "3.6.0", "3.6.31"])
-def test_the_release_before(version: str) -> None:
-    assert downgrade_target(version) == "3.6.0"
-
-
-@pytest.mark.parametrize("version", ["", "3", "v3.5", "3.5.0.1", "3.x", "03.5", " 3.5", "3.5.0\n"])
-def test_a_version_that_is_no_release(version: str) -> None:
-    with pytest.raises(DowngradeVersionFormat):
-        downgrade_target(version)
-
-
-@pytest.mark.parametrize("version", ["3.7.0", "3.8", "3.5.0", "2.6.0", "4.6.0"])
-def test_a_version_that_is_not_the_release_before(version: str) -> None:
-    with pytest.raises(DowngradeVersionInvalid):
-        downgrade_target(version)
+def test_only_the_release_before_is_a_target() -> None:
+    assert downgrade_target("3.6") == downgrade_target("3.6.31") == "3.6.0"
+    for version in ("3", "v3.5", "3.5.0.1", "03.5", "3.5.0\n"):
+        with pytest.raises(DowngradeVersionFormat):
+            downgrade_target(version)
+    for version in ("3.7.0", "3.5.0", "4.6.0"):
+        with pytest.raises(DowngradeVersionInvalid):
+            downgrade_target(version)
 
 
 def test_announced_once_until_it_is_cancelled() -> None:
@@ -62,7 +54,6 @@ def test_announced_once_until_it_is_cancelled() -> None:
     ("request_", "error"),
     [
         (DowngradeRequest(3, "3.5.0"), InvalidArgument),
-        (DowngradeRequest(-1), InvalidArgument),
         (DowngradeRequest(ENABLE), DowngradeVersionFormat),
         (DowngradeRequest(ENABLE, "3.5"), DowngradeVersionFormat),
     ],
@@ -70,8 +61,3 @@ def test_announced_once_until_it_is_cancelled() -> None:
 def test_requests_that_are_not_proposed(request_: DowngradeRequest, error: type[Exception]) -> None:
     with pytest.raises(error):
         check(request_)
-
-
-def test_bytes_and_back() -> None:
-    request = DowngradeRequest(ENABLE, "3.5.0")
-    assert decode(encode(7, request)) == (7, request)

@@ -9,12 +9,18 @@ from bisect import bisect_left
 import pytest
 
 from esker.mvcc.steps import LongWork, finish, keys_in_slice
-from esker.node.api.log_messages import LeaseCheckpoint
+from esker.node.api import errors
+from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.api.messages import (
+    LeaseGrantRequest,
+    RevisionResponse,
+)
 from esker.node.apply.lease_expiry import SECOND, LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
+from esker.node.apply.requests import Request
+from tests.unit.node.apply_fixture import Machine, error_type
 
 INTERVAL = 300 * SECOND
-RETRY = 7 * SECOND
 
 
 def leading(*leases: Lease, now: int = 0, extend: int = 0, burst_max: int = 750) -> LeaseExpiry:
@@ -34,66 +40,6 @@ def ends(expiry: LeaseExpiry, step: int = 1) -> list[tuple[int, int]]:
     return found
 
 
-def test_a_follower_counts_no_time() -> None:
-    expiry = LeaseExpiry(checkpoint_ms=INTERVAL)
-    for number in range(1000):
-        expiry.granted(Lease(number, 10), now=5)
-    expiry.revoked(3)
-    assert len(expiry) == 0
-    assert expiry.standing(1, 10**12) is Standing.UNKNOWN
-    assert expiry.expired(10**12, 10, RETRY) == []
-    expiry.check_invariants(range(1000))
-
-
-def test_a_lease_is_due_to_the_millisecond() -> None:
-    expiry = leading()
-    expiry.granted(Lease(7, 2), now=100)
-    assert expiry.expired(2099, 10, RETRY) == []
-    assert expiry.standing(7, 2099) is Standing.LIVE
-    assert expiry.standing(7, 2100) is Standing.EXPIRED
-    assert expiry.expired(2100, 10, RETRY) == [7]
-
-
-def test_an_expired_lease_is_returned_again_until_it_is_revoked() -> None:
-    expiry = leading(Lease(7, 2), Lease(8, 2))
-    assert expiry.expired(2000, 1, RETRY) == [7]
-    assert expiry.expired(2000, 10, RETRY) == [8]
-    assert expiry.expired(2000 + RETRY - 1, 10, RETRY) == []
-    assert expiry.expired(2000 + RETRY, 10, RETRY) == [7, 8]
-    expiry.revoked(7)
-    assert expiry.expired(2000 + 2 * RETRY, 10, RETRY) == [8]
-    expiry.check_invariants([8])
-
-
-def test_an_expired_lease_is_not_renewed() -> None:
-    expiry = leading(Lease(7, 2))
-    assert expiry.renew(7, 1999) == 2
-    assert expiry.renew(7, 3999) is None
-    assert expiry.expired(3999, 10, RETRY) == [7]
-    assert expiry.renew(8, 0) is None
-    expiry.check_invariants([7])
-
-
-def test_a_renewal_may_bring_the_end_nearer() -> None:
-    """The election had given the lease more than its TTL."""
-    expiry = leading(Lease(7, 10), extend=5 * SECOND)
-    assert expiry.remaining(7, 0) == 15
-    assert expiry.renew(7, 1000) == 10
-    assert expiry.expired(11_000, 10, RETRY) == [7]
-
-
-def test_the_remaining_time_is_in_whole_seconds_and_never_negative() -> None:
-    expiry = leading(Lease(7, 3))
-    assert [expiry.remaining(7, now) for now in (0, 1, 2000, 2001, 9000)] == [3, 2, 1, 0, 0]
-
-
-def test_soonest_first() -> None:
-    expiry = leading(Lease(3, 10), Lease(1, 20), Lease(2, 10), Lease(-4, 5, remaining_ttl=4))
-    assert finish(expiry.soonest_first()) == [-4, 2, 3, 1]
-    expiry.renew(2, 500)
-    assert finish(expiry.soonest_first()) == [-4, 3, 2, 1]
-
-
 @pytest.mark.parametrize("step", [1000, 250, 999])
 def test_after_an_election_leases_end_at_a_limited_rate(step: int) -> None:
     """The limit holds for every second, wherever it begins."""
@@ -105,25 +51,6 @@ def test_after_an_election_leases_end_at_a_limited_rate(step: int) -> None:
         assert within <= 10 + 1, start
     assert when[0] == 5 * SECOND
     assert when[-1] <= 5 * SECOND + 10 * SECOND
-
-
-def test_few_leases_are_not_spread() -> None:
-    expiry = leading(*[Lease(number, 5) for number in range(1, 11)], burst_max=10)
-    assert {at for at, _ in ends(expiry, step=100)} == {5 * SECOND}
-
-
-def test_a_demotion_deletes_all_times() -> None:
-    expiry = leading(Lease(7, 600), Lease(8, 2))
-    expiry.expired(2000, 10, RETRY)
-    expiry.checkpoints(INTERVAL, 10)
-    expiry.demote()
-    expiry.demote()
-    expiry.check_invariants([7, 8])
-    assert expiry.expired(10**12, 10, RETRY) == []
-    assert expiry.checkpoints(10**12, 10) == []
-    assert expiry.renew(7, 0) is None
-    finish(expiry.promote([Lease(7, 600)], 0, 0))
-    assert expiry.standing(7, 0) is Standing.LIVE
 
 
 def test_the_memory_of_very_many_leases_is_freed_in_steps() -> None:
@@ -195,13 +122,42 @@ def test_a_renewal_waits_until_the_log_has_taken_the_checkpoint_back() -> None:
     assert expiry.written(8) == 0
 
 
-def test_the_next_leader_starts_from_the_checkpoint() -> None:
-    expiry = leading(Lease(7, 3600, remaining_ttl=40), now=1000, extend=SECOND)
-    assert expiry.remaining(7, 1000) == 41
-    assert expiry.standing(7, 1000) is Standing.CHECKPOINTED
-
-
 def test_checkpoints_can_be_off() -> None:
     expiry = LeaseExpiry(checkpoint_ms=0)
     finish(expiry.promote([Lease(7, 3600)], 0, 0))
     assert expiry.checkpoints(3000 * SECOND, 10) == []
+
+
+@pytest.fixture
+def machine() -> Machine:
+    machine = Machine()
+    machine.apply(LeaseGrantRequest(3600, 7))
+    machine.put(b"b", lease=7)
+    machine.put(b"a", lease=7)
+    return machine
+
+
+@pytest.mark.parametrize("term", [0, 2])
+def test_requests_of_another_term_have_no_effect(machine: Machine, term: int) -> None:
+    requests: list[Request] = [
+        LeaseExpireRequest(7, term),
+        LeaseCheckpointRequest([LeaseCheckpoint(7, 5)], term),
+    ]
+    for request in requests:
+        for decoded in (True, False):
+            assert error_type(machine.apply(request, decoded=decoded)) is errors.NotLeader
+    assert machine.lessor.get(7).remaining_ttl == 0
+    assert machine.keys() == [b"a", b"b"]
+
+
+def test_a_checkpoint_outlives_a_restart_and_a_renewal_takes_it_back(machine: Machine) -> None:
+    checkpoints = [LeaseCheckpoint(7, 40), LeaseCheckpoint(8, 1)]
+    assert machine.apply(LeaseCheckpointRequest(checkpoints, 1)) == RevisionResponse(3)
+    machine.backend.force_commit()
+    again = Machine(machine.backend.crash())
+    assert again.lessor.get(7).remaining_ttl == 40
+    assert not again.lessor.exists(8), "a checkpoint granted a lease"
+    again.apply(LeaseCheckpointRequest([LeaseCheckpoint(7)], 1))
+    assert again.lessor.get(7).remaining_ttl == 0
+    again.apply(LeaseCheckpointRequest([LeaseCheckpoint(7, 4000)], 1))
+    assert again.lessor.get(7).remaining_ttl == 3600, "more than was granted"

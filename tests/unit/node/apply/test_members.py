@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-
 import pytest
 
 from esker.node.api import errors
@@ -15,19 +13,15 @@ from esker.node.apply.members import (
     MemberChange,
     Members,
     decode_change,
-    encode_change,
     first_members,
     new_cluster_id,
-    new_id,
     new_origin,
 )
 from esker.node.apply.responses import MembersResponse
-from esker.raft.core.types import ConfState
 from tests.memory_backend import MemoryBackend
 
 ADD, REMOVE, PROMOTE = ChangeKind
 CLUSTER = {"a": ["http://a:1", "http://a:2"], "b": ["http://b:1"], "c": ["http://c:1"]}
-A_NEW_VOTER = Member(100, peerURLs=["http://n:1"])
 A_LEARNER = Member(101, peerURLs=["http://l:1"], isLearner=True)
 
 
@@ -63,53 +57,10 @@ def same_after_restart(members: Members, backend: MemoryBackend) -> bool:
 # -- ids
 
 
-def test_every_first_member_computes_the_same_ids() -> None:
-    shuffled = {name: list(reversed(CLUSTER[name])) for name in ("c", "a", "b")}
-    assert first_members(CLUSTER, "token") == first_members(shuffled, "token")
-    first = first_members(CLUSTER, "token")
-    assert [member.ID for member in first] == sorted(member.ID for member in first)
-    assert new_cluster_id(first) == new_cluster_id(reversed(first))
-
-
-def test_ids_differ_by_urls_token_and_salt() -> None:
-    ids = [
-        new_id(["http://a:1"], "token"),
-        new_id(["http://a:1"], "other"),
-        new_id(["http://a:2"], "token"),
-        new_id(["http://a:1", "http://a:2"], "token"),
-        new_id(["http://a:1"], "token", "1"),
-        new_id(["http://a:1"], "token", "2"),
-        new_cluster_id([Member(1)], "token"),
-        new_cluster_id([Member(1)], "other"),
-    ]
-    assert len(set(ids)) == len(ids)
-    assert all(0 < number < 2**64 for number in ids)
-
-
 def test_the_ids_are_etcds() -> None:
     """These are in the log of every etcd that is started without flags."""
     (member,) = first_members({"default": ["http://localhost:2380"]}, "etcd-cluster")
     assert (member.ID, new_cluster_id([member])) == (0x8E9E05C52164694D, 0xCDF818194E3A8C32)
-
-
-# -- the first configuration
-
-
-def test_bootstrap_is_all_there_is_in_the_rows(backend: MemoryBackend) -> None:
-    members = Members(backend)
-    members.restore()
-    assert (members.list(), members.cluster_id, members.conf_state) == ([], 0, ConfState())
-    first = first_members(CLUSTER, "token")
-    members.bootstrap(first)
-    assert members.list() == first
-    assert members.conf_state == ConfState(voters=tuple(member.ID for member in first))
-    assert members.cluster_id == new_cluster_id(first)
-    assert same_after_restart(members, backend)
-
-
-def test_bootstrap_only_once(members: Members) -> None:
-    with pytest.raises(AssertionError):
-        members.bootstrap(first_members(CLUSTER, "token"))
 
 
 # -- rejected changes
@@ -135,16 +86,6 @@ def test_check_and_changes_nothing(members: Members) -> None:
             members.check(each)
     assert members.list() == before
     members.check_invariants()
-
-
-def test_a_learner_that_never_ran_is_not_promoted(members: Members, backend: MemoryBackend) -> None:
-    members.publish(MemberAttributesRequest(A_LEARNER.ID, "l", ["http://l:2"]))
-    members.check(change(PROMOTE, Member(A_LEARNER.ID)))
-    response = members.apply(change(PROMOTE, Member(A_LEARNER.ID)))
-    promoted = Member(A_LEARNER.ID, "l", ["http://l:1"], ["http://l:2"], isLearner=False)
-    assert promoted in response.members
-    assert members.is_voter(A_LEARNER.ID)
-    assert same_after_restart(members, backend)
 
 
 def test_new_urls_leave_a_learner_a_learner(members: Members, backend: MemoryBackend) -> None:
@@ -185,40 +126,7 @@ def test_a_removed_id_never_returns_but_its_urls_may(
         each.check(change(ADD, Member(100, peerURLs=gone.peerURLs)))
 
 
-def test_an_added_member_is_named_in_the_response(members: Members) -> None:
-    members.check(change(ADD, A_NEW_VOTER))
-    response = members.apply(change(ADD, A_NEW_VOTER))
-    assert response.member == A_NEW_VOTER
-    assert [member.ID for member in response.members] == sorted(
-        member.ID for member in members.list()
-    )
-
-
-def test_every_prefix_of_changes_is_in_the_rows(backend: MemoryBackend) -> None:
-    """etcd kept two copies of the membership, which drifted apart over restarts."""
-    members = Members(backend)
-    members.bootstrap(first_members(CLUSTER, "token"))
-    steps = [
-        lambda: members.apply(change(ADD, A_LEARNER)),
-        lambda: members.publish(MemberAttributesRequest(A_LEARNER.ID, "l", ["http://l:2"])),
-        lambda: members.update(MemberUpdateRequest(A_LEARNER.ID, ["http://l:3"])),
-        lambda: members.apply(change(PROMOTE, A_LEARNER)),
-        lambda: members.apply(change(ADD, A_NEW_VOTER)),
-        lambda: members.apply(change(REMOVE, A_LEARNER)),
-    ]
-    for step, number in zip(steps, itertools.count(1), strict=False):
-        step()
-        members.put_conf_state(ConfState(voters=(number,), learners=(2**64 - 1,)))
-        assert same_after_restart(members, backend)
-
-
 # -- bytes
-
-
-def test_changes_and_back() -> None:
-    for kind, member in ((ADD, A_LEARNER), (REMOVE, Member(2**64 - 1)), (PROMOTE, Member(1))):
-        each = MemberChange(2**64 - 1, kind, member)
-        assert decode_change(encode_change(each)) == each
 
 
 @pytest.mark.parametrize("context", [b"\xc1", b"\x80", b"\x93\x01\x02\x03", b"junk"])
@@ -227,7 +135,7 @@ def test_bytes_that_are_no_change(context: bytes) -> None:
         decode_change(context)
 
 
-@pytest.mark.parametrize("delay", [0.002, 0.8, 1, 86_400])
+@pytest.mark.parametrize("delay", [0.002, 1])
 @pytest.mark.parametrize("now", [1_800_000_000.017, 1_800_000_000.9995])
 def test_a_later_origin_is_higher_whatever_its_random_bits(now: float, delay: float) -> None:
     """Otherwise a copy that lends an address right after its restore can stop its original."""

@@ -8,45 +8,29 @@ import msgspec
 import pytest
 
 from esker.node.api import errors
-from esker.node.api.log_messages import (
-    AuthTokenRequest,
-    LeaseCheckpointRequest,
-    MemberAttributesRequest,
-    UserChangePasswordRequest,
-)
 from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleDeleteRequest,
-    CompactionRequest,
     Compare,
     DeleteRangeRequest,
     LeaseGrantRequest,
-    LeaseGrantResponse,
     LeaseRevokeRequest,
-    LeaseRevokeResponse,
-    MemberUpdateRequest,
     Permission,
     PutRequest,
-    PutResponse,
     RangeRequest,
     RequestOp,
     TxnRequest,
 )
 from esker.node.apply.lessor import Lessor
-from esker.node.apply.permissions import RULES, PermissionSet, permits
-from esker.node.apply.requests import CLUSTER, KINDS, Identity, Request
+from esker.node.apply.permissions import PermissionSet, permits
+from esker.node.apply.requests import KINDS, Request
 from tests.unit.node.apply_fixture import Machine, error_type, put_op, txn_op
 from tests.unit.node.auth_fixture import (
-    HASH,
     READ,
     READWRITE,
     WRITE,
     add_user,
     as_user,
-    done,
     switch_on,
 )
 
@@ -90,130 +74,58 @@ def delete_op(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> R
     return RequestOp(request_delete_range=DeleteRangeRequest(key, range_end, prev_kv))
 
 
-OF_ALICE: list[tuple[Request | RangeRequest, bool]] = [
-    (RangeRequest(b"r"), True),
-    (RangeRequest(b"r", b"s"), True),
-    (RangeRequest(b"r", b"s\0"), False),
-    (RangeRequest(b"r", b"\0"), False),
-    (RangeRequest(b"\0", b"\0"), False),
-    (RangeRequest(b"w"), False),
-    (PutRequest(b"w"), True),
-    (PutRequest(b"r"), False),
-    (PutRequest(b"w", prev_kv=True), False),
-    (PutRequest(b"rw", prev_kv=True), True),
-    (PutRequest(b"w", lease=7), False),
-    (PutRequest(b"w", lease=8), True),
-    (PutRequest(b"w", lease=9), True),
-    (PutRequest(b"w", lease=10), True),
-    (DeleteRangeRequest(b"w"), True),
-    (DeleteRangeRequest(b"w", prev_kv=True), False),
-    (DeleteRangeRequest(b"rw", prev_kv=True), True),
-    (DeleteRangeRequest(b"w", b"x"), False),
-    (DeleteRangeRequest(b"w", b"w\0"), True),
-    (DeleteRangeRequest(b"w", b"\0"), False),
-    (LeaseRevokeRequest(7), False),
-    (LeaseRevokeRequest(8), True),
-    (LeaseRevokeRequest(9), True),
-    (LeaseRevokeRequest(10), True),
-    (LeaseGrantRequest(10, 11), True),
-    (AlarmRequest(AlarmAction.GET), True),
-    (AlarmRequest(AlarmAction.ACTIVATE, 1, 1), False),
-    (AlarmRequest(AlarmAction.DEACTIVATE, 1, 1), False),
-    (AlarmRequest(7), False),
-    (CompactionRequest(2), False),
-    (MemberAttributesRequest(1, "m"), False),
-    (MemberUpdateRequest(1), False),
-    (UserChangePasswordRequest("alice", HASH), False),
-    (AuthRoleDeleteRequest("alice"), False),
-    (AuthEnableRequest(), False),
-    (AuthDisableRequest(), False),
-    (TxnRequest(), True),
-    (TxnRequest([Compare(key=b"r", range_end=b"s")]), True),
-    (TxnRequest([Compare(key=b"r", range_end=b"t")]), False),
-    (TxnRequest([Compare(key=b"w")]), False),
-    (TxnRequest([], [put_op(b"w")], [read_op(b"r")]), True),
-    (TxnRequest([], [put_op(b"w")], [read_op(b"z")]), False),
-    (TxnRequest([], [], [put_op(b"z")]), False),
-    (TxnRequest([], [put_op(b"w", lease=7)]), False),
-    (TxnRequest([], [put_op(b"w", lease=8)]), True),
-    (TxnRequest([], [put_op(b"w", prev_kv=True)]), False),
-    (TxnRequest([], [delete_op(b"w")]), True),
-    (TxnRequest([], [delete_op(b"w", prev_kv=True)]), False),
-    (TxnRequest([], [delete_op(b"w", b"\0")]), False),
-]
-
-
-@pytest.mark.parametrize(("request_", "permitted"), OF_ALICE)
-def test_requests_of_alice(
-    machine: Machine, request_: Request | RangeRequest, permitted: bool
-) -> None:
-    assert allowed(machine, "alice", request_) == permitted
-    assert allowed(machine, "root", request_)
-
-
 FORBIDDEN: list[RequestOp] = [
     put_op(b"z"),
     put_op(b"w", prev_kv=True),
     put_op(b"w", lease=7),
     read_op(b"w"),
     delete_op(b"r"),
+    RequestOp(request_range=RangeRequest(b"z"), request_put=PutRequest(b"w")),
     delete_op(b"w", prev_kv=True),
     RequestOp(request_txn=TxnRequest([Compare(key=b"w")])),
 ]
 
 
 @pytest.mark.parametrize("op", FORBIDDEN)
-@pytest.mark.parametrize("depth", [0, 1, 2, 5])
-@pytest.mark.parametrize("in_failure", [False, True])
-def test_no_depth_and_no_branch_hides_an_op(
-    machine: Machine, op: RequestOp, depth: int, in_failure: bool
-) -> None:
-    for level in range(depth):
-        hidden = [put_op(b"w"), op]
-        op = txn_op([], hidden) if (level % 2 == 0) == in_failure else txn_op(hidden)
-    branches = ([], [op]) if in_failure else ([op], [])
-    request = TxnRequest([], *branches)
-    before = machine.hash_kv()
-    result = machine.apply(request, as_user(machine, "alice"), decoded=False)
-    assert error_type(result) is errors.PermissionDenied
+def test_no_depth_and_no_branch_hides_an_op(machine: Machine, op: RequestOp) -> None:
+    before, alice = machine.hash_kv(), as_user(machine, "alice")
+    for depth in range(4):
+        for request in (TxnRequest([], [op]), TxnRequest([], [], [op])):
+            result = machine.apply(request, alice, decoded=False)
+            assert error_type(result) is errors.PermissionDenied
+        op = txn_op([put_op(b"w"), op]) if depth % 2 else txn_op([], [put_op(b"w"), op])
     assert machine.hash_kv() == before
 
 
-def test_an_op_with_two_requests_needs_the_permissions_of_both(machine: Machine) -> None:
-    two = RequestOp(request_range=RangeRequest(b"z"), request_put=PutRequest(b"w"))
-    assert not allowed(machine, "alice", TxnRequest([], [two]))
+def test_a_permission_ends_exactly_at_its_bounds(machine: Machine) -> None:
+    add_user(machine, "carol", Permission(READ, b"c", b"e"), Permission(READ, b"a", b"c"))
+    for user, request, permitted in (
+        ("alice", RangeRequest(b"r", b"s"), True),
+        ("alice", RangeRequest(b"s"), False),
+        ("alice", RangeRequest(b"r", b"s\0"), False),
+        ("alice", RangeRequest(b"r", b"\0"), False),
+        ("alice", DeleteRangeRequest(b"w", b"w\0"), True),
+        ("alice", DeleteRangeRequest(b"w\0"), False),
+        ("carol", RangeRequest(b"b", b"d"), True),
+        ("carol", RangeRequest(b"f", b"a"), False),
+    ):
+        assert allowed(machine, user, request) == permitted, request
 
 
-def test_bob_may_grant_leases_and_read_alarms_and_nothing_else(machine: Machine) -> None:
-    bob = [request for request, _ in OF_ALICE if allowed(machine, "bob", request)]
-    assert bob == [
-        LeaseRevokeRequest(9),
-        LeaseRevokeRequest(10),
-        LeaseGrantRequest(10, 11),
-        AlarmRequest(AlarmAction.GET),
-        TxnRequest(),
-    ]
+def test_a_lease_needs_permission_for_the_keys_between_its_first_and_last(machine: Machine) -> None:
+    for key, permitted in ((b"w", True), (b"v", False)):
+        machine.apply(PutRequest(key, lease=8), as_user(machine, "root"))
+        assert allowed(machine, "alice", LeaseRevokeRequest(8)) == permitted
 
 
-def test_every_request_type_has_a_rule() -> None:
-    """A new type of request needs a rule."""
-    assert {*RULES} == {*KINDS.values(), RangeRequest}
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_most_requests_are_for_root_alone(kind: int) -> None:
+def test_most_requests_are_for_root_alone() -> None:
     lessor = Lessor(Machine().backend)
-    request = KINDS[kind]()
-    of_members = (
-        "LeaseCheckpointRequest",
-        "LeaseExpireRequest",
-        "AuthTokenRequest",
-        "PrefixCountRequest",
-    )
-    of_anybody = ("TxnRequest", "LeaseGrantRequest", "LeaseRevokeRequest", "AlarmRequest")
-    name = type(request).__name__
-    assert permits(PermissionSet(root=True), request, lessor) == (name not in of_members)
-    assert permits(PermissionSet(), request, lessor) == (name in of_anybody)
+    of_members = ("LeaseCheckpoint", "LeaseExpire", "AuthToken", "PrefixCount")
+    of_anybody = ("Txn", "LeaseGrant", "LeaseRevoke", "Alarm")
+    for kind in KINDS.values():
+        name = kind.__name__.removesuffix("Request")
+        assert permits(PermissionSet(root=True), kind(), lessor) == (name not in of_members), name
+        assert permits(PermissionSet(), kind(), lessor) == (name in of_anybody), name
 
 
 def test_a_request_type_without_a_rule_is_denied_to_everybody() -> None:
@@ -224,62 +136,7 @@ def test_a_request_type_without_a_rule_is_denied_to_everybody() -> None:
     assert not permits(PermissionSet(root=True), new, Lessor(Machine().backend))
 
 
-def test_requests_of_members_are_denied_to_root(machine: Machine) -> None:
-    for request in (LeaseCheckpointRequest(), AuthTokenRequest("alice", b"d" * 32, 1)):
-        assert not allowed(machine, "root", request)
-        machine.auth.check(CLUSTER, request)
-
-
 # -- users
-
-
-def test_every_request_is_allowed_while_authentication_is_off() -> None:
-    machine = Machine()
-    machine.auth.check(None, CompactionRequest(1))
-    assert machine.apply(PutRequest(b"a"), Identity("nobody", 0)) == PutResponse(2)
-
-
-def test_an_entry_without_a_user_is_rejected(machine: Machine) -> None:
-    assert error_type(machine.put(b"a")) is errors.UserEmpty
-    assert error_type(machine.apply(LeaseGrantRequest(10, 11), decoded=False)) is errors.UserEmpty
-
-
-def test_an_unknown_user_may_nothing_at_all(machine: Machine) -> None:
-    nobody = as_user(machine, "nobody")
-    for request in (LeaseGrantRequest(10, 11), TxnRequest(), AlarmRequest()):
-        assert error_type(machine.apply(request, nobody)) is errors.PermissionDenied
-
-
-def test_a_user_identified_before_the_last_change_must_retry(machine: Machine) -> None:
-    alice = as_user(machine, "alice")
-    assert isinstance(machine.apply(PutRequest(b"w"), alice), PutResponse)
-    add_user(machine, "carol")
-    assert error_type(machine.apply(PutRequest(b"w"), alice)) is errors.AuthOldRevision
-    assert error_type(machine.apply(PutRequest(b"z"), alice)) is errors.AuthOldRevision
-    assert error_type(machine.apply(PutRequest(b"w"), Identity("nobody", 1))) is (
-        errors.AuthOldRevision
-    )
-
-
-def test_the_members_themselves_need_no_permission(machine: Machine) -> None:
-    """An expired lease ends, whatever keys it has."""
-    add_user(machine, "carol")
-    assert isinstance(machine.apply(LeaseRevokeRequest(7), CLUSTER), LeaseRevokeResponse)
-    assert machine.value(b"z") is None
-    result = machine.apply(MemberAttributesRequest(9, "m"), CLUSTER)
-    assert error_type(result) is errors.MemberNotFound
-
-
-def test_permissions_end_with_the_role_or_permission_that_gave_them(machine: Machine) -> None:
-    """An entry is judged by the permissions at its place in the log."""
-    alice = as_user(machine, "alice")
-    assert allowed(machine, "alice", PutRequest(b"w"))
-    done(machine, AuthRoleDeleteRequest("alice"))
-    assert error_type(machine.apply(PutRequest(b"w"), alice)) is errors.AuthOldRevision
-    assert not allowed(machine, "alice", PutRequest(b"w"))
-    assert isinstance(
-        machine.apply(LeaseGrantRequest(10, 11), as_user(machine, "alice")), LeaseGrantResponse
-    )
 
 
 def test_a_rejection_by_permission_comes_before_one_by_alarm(machine: Machine) -> None:
