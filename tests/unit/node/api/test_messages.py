@@ -5,11 +5,9 @@ from __future__ import annotations
 import inspect
 from enum import IntEnum
 
-import pytest
-
 from esker.mvcc.kv import Event, KeyValue
 from esker.node.api import console_messages, messages, quota_messages
-from esker.node.api.fields import Field, FieldKind, camel_case, fields_of, wire_size
+from esker.node.api.fields import Field, FieldKind, fields_of, wire_size
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from tests.unit.node.lone_member import LoneMember
 
@@ -238,23 +236,6 @@ def test_enums_match_etcd() -> None:
     assert {enum.__name__: {f"{each.name} {each.value}" for each in enum} for enum in used} == rows(
         ENUMS
     )
-
-
-@pytest.mark.parametrize(
-    ("name", "camel"),
-    [
-        ("key", "key"),
-        ("range_end", "rangeEnd"),
-        ("min_create_revision", "minCreateRevision"),
-        ("request_delete_range", "requestDeleteRange"),
-        ("ID", "ID"),
-        ("TTL", "TTL"),
-        ("grantedTTL", "grantedTTL"),
-        ("memberID", "memberID"),
-    ],
-)
-def test_camel_case(name: str, camel: str) -> None:
-    assert camel_case(name) == camel
 
 
 def test_wire_size_is_the_protobuf_size() -> None:

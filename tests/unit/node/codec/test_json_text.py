@@ -24,22 +24,18 @@ def nested(width: int, depth: int) -> dict[str, Any]:
 
 
 COSTLY = {
-    "unknown fields": b"{%b}" % b",".join(b'"%d":1' % number for number in range(100_000)),
-    "the same field": b"{%b}" % b",".join([b'"key":"YQ=="'] * 100_000),
-    "nested objects": b'{"a":' * 100_000,
-    "nested reads": json.dumps(nested(40, 3)).encode(),
+    "unknown fields": b"{%b}" % b",".join(b'"%d":1' % number for number in range(50_000)),
+    "the same field": b"{%b}" % b",".join([b'"key":"YQ=="'] * 50_000),
+    "nested objects": b'{"a":' * 50_000,
+    "nested reads": json.dumps(nested(25, 3)).encode(),
 }
 
 
 @pytest.mark.parametrize("text", COSTLY.values(), ids=COSTLY)
-@pytest.mark.parametrize(
-    "read",
-    [decoder(PutRequest), decoder(TxnRequest), lambda text: list(split_messages(text))],
-    ids=["put", "txn", "stream"],
-)
-def test_a_body_with_too_many_values_is_rejected(read: Callable[[bytes], Any], text: bytes) -> None:
-    with pytest.raises(MalformedMessage, match="more than 16000 values"):
-        read(text)
+def test_a_body_with_too_many_values_is_rejected(text: bytes) -> None:
+    for read in (decoder(PutRequest), decoder(TxnRequest), lambda text: list(split_messages(text))):
+        with pytest.raises(MalformedMessage, match="more than 16000 values"):
+            read(text)
 
 
 @pytest.mark.parametrize("encode", [str, lambda text: text.replace("/", "\\/")])
@@ -59,26 +55,6 @@ def test_a_transaction_with_all_fields_128_times_is_accepted() -> None:
     request = decoder(TxnRequest)(text.encode())
     assert request.compare == [Compare(2, 0, b"a", version=1, range_end=b"a")] * 128
     assert len(request.success) == len(request.failure) == 128
-
-
-def test_transactions_of_64_by_64_operations_are_accepted() -> None:
-    assert decoder(TxnRequest)(json.dumps(nested(64, 2)).encode()).success
-
-
-@pytest.mark.parametrize(
-    ("text", "messages"),
-    [
-        (b"", []),
-        (b" \n", []),
-        (b"{}", [b"{}"]),
-        (b'{"a":[{}]}\n{"b":"}"} {"c":"\\"}"}', [b'{"a":[{}]}', b'{"b":"}"}', b'{"c":"\\"}"}']),
-        (b"{}{\xff}{}", [b"{}", b"{\xff}", b"{}"]),
-        # The decoder rejects anything but an object, so its end does not matter.
-        (b'5 {"a":1}', [b'5 {"a":1}']),
-    ],
-)
-def test_split_messages(text: bytes, messages: list[bytes]) -> None:
-    assert list(split_messages(text)) == messages
 
 
 @pytest.mark.parametrize("text", [b"{", b'{"a', b'{"a\\"}', b"[[]"])

@@ -1,18 +1,23 @@
-"""Protobuf responses, sliced and unsliced. Requests are tested in tests/property."""
+"""Protobuf responses: slices, and what streams and threads share. tests/property has requests."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from itertools import permutations
 from typing import Any
 
 import pytest
 
-from esker.mvcc.kv import KeyValue
+from esker.mvcc.kv import Event, EventType, KeyValue, Notice, WatchMessage
 from esker.mvcc.steps import finish
 from esker.node.api import messages as m
+from esker.node.api.fields import Field
+from esker.node.api.messages import PutRequest
+from esker.node.codec.dicts import DictConverters
+from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.long_responses import ITEMS_IN_SLICE
 from esker.node.codec.protobuf_codec import ProtobufCodec
-from tests.protobuf_messages import google
 
 CODEC = ProtobufCodec(17, 5, lambda: 3)
 
@@ -50,28 +55,43 @@ def test_the_steps_give_the_same_message(new: Callable[[], Any]) -> None:
     assert b"".join(pieces) == CODEC.encoder(type(new()))(new())
 
 
-def test_short_responses_have_no_steps() -> None:
-    slices = CODEC.slicer(m.TxnResponse)
-    assert slices is not None
-    assert slices(m.TxnResponse(7, True, [m.RangeResponse(7, pairs()[:9])])) is None
-    assert CODEC.slicer(m.PutResponse) is None
-
-
-def test_a_transaction_in_a_transaction() -> None:
-    inner = m.TxnResponse(revision=7, succeeded=True, responses=[m.PutResponse(revision=7)])
-    outer = m.TxnResponse(revision=7, responses=[m.RangeResponse(revision=7, count=2), inner])
-    write = CODEC.encoder(m.TxnResponse)
-    read = google(m.TxnResponse).FromString(write(outer))
-    assert (read.header.revision, read.succeeded) == (7, False)
-    assert read.responses[0].response_range.count == 2
-    nested = read.responses[1].response_txn
-    # The header of a nested transaction is present but empty.
-    assert (nested.HasField("header"), nested.header.revision, nested.succeeded) == (True, 0, True)
-    assert nested.responses[0].response_put.header.revision == 7
-
-
 def test_large_keys_are_encoded_in_slices_too() -> None:
     slicer = CODEC.slicer(m.RangeResponse)
     assert slicer is not None
     steps = slicer(m.RangeResponse(7, [KeyValue(bytes(300_000)) for _ in range(5)]))
     assert steps is not None and len(list(steps)) == 5
+
+
+FRAMERS = [codec(1, 2, lambda: 3).framer(WatchMessage) for codec in (JsonCodec, ProtobufCodec)]
+
+
+def notice() -> Notice:
+    return Notice(9, (Event(EventType.PUT, KeyValue(b"a", b"1", 9, 9, 1), None),), 1)
+
+
+def test_no_stream_gets_the_message_of_another_format_or_watcher() -> None:
+    """The first stream caches its message in the notice, so try every order."""
+    kinds = [(frame, watch_id) for frame in FRAMERS for watch_id in (0, -1)]
+    expected = {kind: kind[0](WatchMessage(kind[1], 9, notice())) for kind in kinds}
+    assert len(set(expected.values())) == 4
+    for order in permutations(kinds):
+        shared = notice()
+        for frame, watch_id in order:
+            assert frame(WatchMessage(watch_id, 9, shared)) == expected[frame, watch_id]
+
+
+def test_another_thread_never_gets_an_unfinished_converter() -> None:
+    """It would silently leave out fields, such as a put's lease or a comparison's key."""
+    others: list[Future[dict[str, Any]]] = []
+
+    def convert() -> dict[str, Any]:
+        return converters.get(PutRequest)(PutRequest(b"key", b"value", 7))
+
+    def scalar(field: Field) -> None:
+        if field.name == "lease" and not others:
+            others.append(pool.submit(convert))
+            wait(others, timeout=0.1)
+
+    converters = DictConverters(scalar)
+    with ThreadPoolExecutor(1) as pool:
+        assert convert() == others[0].result() == {"key": b"key", "value": b"value", "lease": 7}

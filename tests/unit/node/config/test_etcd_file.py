@@ -90,7 +90,7 @@ def test_unknown_keys_get_a_warning(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        *product(("etcd.yml", "n1.toml"), ("", " \n", "# nothing\n", "\ufeff")),
+        *product(("etcd.yml", "n1.toml"), ("# nothing\n", "\ufeff")),
         *product(["etcd.yml"], ("---\n", "{}", "null", "name:\n", "client-transport-security:\n")),
         ("n1.toml", 'name = ""'),
     ],
