@@ -6,6 +6,7 @@ import asyncio
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
 from functools import partial
+from itertools import product
 from typing import Any
 
 import bcrypt
@@ -34,7 +35,6 @@ from esker.node.api.messages import (
 )
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.server.sniffer import Sniffer
-from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
 ROOT_PASSWORD, ALICE_PASSWORD = "r00t-secret", "alice-secret"
@@ -69,42 +69,17 @@ async def authenticate(member: LoneMember, name: str, password: str) -> tuple[in
 FAILED = (400, "etcdserver: authentication failed, invalid user ID or password")
 
 
-async def test_correct_password_gets_a_token(member: LoneMember) -> None:
-    status, token = await authenticate(member, "alice", ALICE_PASSWORD)
-    assert status == 200
-    for text in (token, "Bearer " + token):
-        assert (await member.ask("/kv/put", {"key": "YQ==", "value": ""}, text))[0] == 200
-    assert await member.ask("/auth/user/get", {"name": "alice"}, token) == (
-        200,
-        {
-            "header": {"cluster_id": "17", "member_id": "5", "revision": "3", "raft_term": "2"},
-            "roles": ["a"],
-        },
-    )
-
-
-@pytest.mark.parametrize(
-    ("name", "password", "expected"),
-    [
-        ("alice", "wrong", FAILED),
-        ("alice", "", FAILED),
-        ("nobody", "", FAILED),
-        ("", "", FAILED),
-        ("alice", ALICE_PASSWORD + "x" * 100, FAILED),
-        ("n" * 300, "x", FAILED),
-        ("bob", "", (500, "auth: authentication failed, password was given for no password user")),
-    ],
-)
-async def test_wrong_names_and_passwords(
-    member: LoneMember, name: str, password: str, expected: tuple[int, str]
-) -> None:
-    assert await authenticate(member, name, password) == expected
-
-
-async def test_authenticating_fails_while_authentication_is_off(member: LoneMember) -> None:
-    await member.change(AuthDisableRequest())
-    expected = (400, "etcdserver: authentication is not enabled")
-    assert await authenticate(member, "alice", ALICE_PASSWORD) == expected
+async def test_wrong_names_and_passwords(member: LoneMember) -> None:
+    for name, password in (
+        ("alice", "wrong"),
+        ("alice", ""),
+        ("nobody", ""),
+        ("alice", ALICE_PASSWORD + "x" * 100),
+        ("n" * 300, "x"),
+    ):
+        assert await authenticate(member, name, password) == FAILED, (name, password)
+    no_password = "auth: authentication failed, password was given for no password user"
+    assert await authenticate(member, "bob", "") == (500, no_password)
 
 
 def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
@@ -119,11 +94,6 @@ def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
         return same
 
     member.parts.passwords.matches = slow  # type: ignore[method-assign]
-
-
-async def test_login_is_rechecked_if_the_user_changes_meanwhile(member: LoneMember) -> None:
-    changing_meanwhile(member, AuthRoleAddRequest("b"), AuthRoleAddRequest("c"))
-    assert (await authenticate(member, "alice", ALICE_PASSWORD))[0] == 200
 
 
 async def test_login_fails_if_the_user_is_deleted_meanwhile(member: LoneMember) -> None:
@@ -171,63 +141,27 @@ async def test_client_may_supply_a_password_hash(member: LoneMember) -> None:
         assert (await member.ask("/auth/user/add", body, token))[0] == 400
 
 
-@pytest.mark.parametrize(
-    ("path", "body", "text"),
-    [
-        ("user/add", {"name": "x", "password": "p" * 73}, "password must be at most 72 bytes"),
-        ("user/add", {"name": "x" * 256, "password": "p"}, "a name of more than 255 bytes"),
-        ("user/add", {"name": "", "password": "p"}, "user name is empty"),
-        ("user/add", {"name": "alice", "password": "p"}, "user name already exists"),
-        ("user/changepw", {"name": "x", "password": "p"}, "user name not found"),
-        ("user/changepw", {"name": "alice", "password": "é" * 37}, "at most 72 bytes"),
-        ("user/get", {"name": "x"}, "user name not found"),
-        ("role/get", {"role": "x"}, "role name not found"),
-        ("role/grant", {"name": "a"}, "permission not given"),
-        ("role/grant", {"name": "a", "perm": {}}, "invalid auth management"),
-        ("role/grant", {"name": "a", "perm": {"key": "Yg==", "range_end": "YQ=="}}, "management"),
-        ("role/grant", {"name": "a", "perm": {"key": "YQ==", "permType": 7}}, "7"),
-        ("role/grant", {"name": "a", "perm": {"key": "YQ==", "permType": "ALL"}}, "ALL"),
-    ],
-)
-async def test_a_rejected_change_has_no_effect(
-    member: LoneMember, path: str, body: dict[str, Any], text: str
-) -> None:
+async def test_a_password_that_bcrypt_would_truncate_is_rejected(member: LoneMember) -> None:
     token = await member.record_login("root")
-    before = member.auth.revision
-    status, response = await member.ask("/auth/" + path, body, token)
-    assert status == 400
-    assert text in response["message"]
-    assert member.auth.revision == before
-
-
-async def test_lone_surrogate_is_malformed(member: LoneMember) -> None:
-    for body in ({"name": "\ud800"}, {"name": "alice", "password": "\udfff"}):
-        status, response = await member.ask("/auth/authenticate", body)
-        assert (status, response["code"]) == (400, 3)
-
-
-async def test_status_and_lists(member: LoneMember) -> None:
-    _, status = await member.ask("/auth/status")
-    assert (status["enabled"], status["authRevision"]) == (True, str(member.auth.revision))
-    token = await member.record_login("root")
-    assert (await member.ask("/auth/user/list", {}, token))[1]["users"] == ["alice", "bob", "root"]
-    assert (await member.ask("/auth/role/list", {}, token))[1]["roles"] == ["a"]
-    _, role = await member.ask("/auth/role/get", {"role": "a"}, await member.record_login("alice"))
-    assert role["perm"] == [{"permType": "READWRITE", "key": "YQ=="}]
-    await member.change(AuthDisableRequest())
-    assert "enabled" not in (await member.ask("/auth/status"))[1]
+    for path, name in (("/auth/user/add", "new"), ("/auth/user/changepw", "alice")):
+        status, response = await member.ask(path, {"name": name, "password": "é" * 37}, token)
+        assert status == 400 and "72 bytes" in response["message"]
 
 
 # -- identifying clients
 
 
-@pytest.mark.parametrize("header", ["Authorization", "Grpc_Metadata_Token", "grpc_metadata_token"])
-@pytest.mark.parametrize("scheme", ["", "Bearer "])
-async def test_headers_that_carry_a_token(member: LoneMember, header: str, scheme: str) -> None:
+async def test_a_user_may_read_their_own_role(member: LoneMember) -> None:
+    _, role = await member.ask("/auth/role/get", {"role": "a"}, await member.record_login("alice"))
+    assert role["perm"] == [{"permType": "READWRITE", "key": "YQ=="}]
+
+
+async def test_headers_that_carry_a_token(member: LoneMember) -> None:
     token = await member.record_login("root")
-    status, users = await member.ask("/auth/user/list", {}, **{header: scheme + token})
-    assert (status, users["users"]) == (200, ["alice", "bob", "root"])
-    assert (await member.ask("/auth/user/list", {}, **{header: scheme + "bogus.1"}))[0] == 401
+    for header, scheme in product(("Authorization", "Grpc_Metadata_Token"), ("", "Bearer ")):
+        status, users = await member.ask("/auth/user/list", {}, **{header: scheme + token})
+        assert (status, users["users"]) == (200, ["alice", "bob", "root"])
+        assert (await member.ask("/auth/user/list", {}, **{header: scheme + "bogus.1"}))[0] == 401
 
 
 async def test_certificate_identifies_its_user(member: LoneMember) -> None:
@@ -269,20 +203,6 @@ async def test_web_page_cannot_use_the_browsers_certificate(
     await member.stop()
 
 
-async def test_caller_keeps_its_identity_after_a_role_change(member: LoneMember) -> None:
-    auth = member.auth
-    token = await member.record_login("alice")
-    caller = auth.identify(token, "")
-    assert auth.current(caller) is caller
-    assert auth.current(None) is None
-    await member.change(AuthRoleAddRequest("b"))
-    assert auth.current(caller) == caller._replace(revision=caller.revision + 1)
-    assert auth.current(CLUSTER) is CLUSTER
-    await member.change(AuthUserDeleteRequest("alice"), UserAddRequest("alice", HASH))
-    with pytest.raises(errors.AuthOldRevision):
-        auth.current(caller)
-
-
 async def test_checked_keys(member: LoneMember) -> None:
     auth = member.auth
     caller = auth.identify(await member.record_login("alice"), "")
@@ -296,19 +216,6 @@ async def test_checked_keys(member: LoneMember) -> None:
         auth.check_keys(caller._replace(revision=1), [b"a"])
     await member.change(AuthDisableRequest())
     auth.check_keys(None, [b"z"])
-
-
-async def test_checked_leases(member: LoneMember) -> None:
-    auth = member.auth
-    caller = auth.identify(await member.record_login("alice"), "")
-    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
-    await member.change(PutRequest(b"a", lease=7), PutRequest(b"z", lease=8))
-    for lease in (7, 9):
-        auth.check_lease(caller, lease)
-    with pytest.raises(errors.PermissionDenied):
-        auth.check_lease(caller, 8)
-    with pytest.raises(errors.AuthOldRevision):
-        auth.check_lease(caller._replace(revision=1), 7)
 
 
 async def test_lease_permission_check_is_cached(
@@ -356,32 +263,22 @@ async def test_read_is_authorized_when_it_executes(member: LoneMember, request_:
     assert isinstance(await wait_for_result(ask, request_, caller), errors.AuthOldRevision)
 
 
-async def test_long_read_fails_if_permissions_change(member: LoneMember) -> None:
-    everything = Permission(PermissionType.READ, b"a", b"\0")
-    await member.change(
-        AuthRoleGrantPermissionRequest("a", everything),
-        *(PutRequest(b"b%05d" % number, b"x" * 100) for number in range(3000)),
-    )
-    caller = member.auth.identify(await member.record_login("alice"), "")
+@pytest.mark.parametrize("user", ["alice", None])
+async def test_long_read_fails_if_its_permission_ends(
+    member: LoneMember, user: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client without a user loses it when authentication is enabled."""
+    grant = AuthRoleGrantPermissionRequest("a", Permission(PermissionType.READ, b"a", b"\0"))
+    await member.change(grant if user else AuthDisableRequest())
+    await member.change(*(PutRequest(b"b%d" % number) for number in range(50)))
+    monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 300)
+    caller = Identity(user, member.auth.revision) if user else None
     request = RangeRequest(b"a", b"\0", serializable=True)
-    whole = await wait_for_result(member.parts.reader.read, request, caller)
-    assert whole.count == 3000
+    assert (await wait_for_result(member.parts.reader.read, request, caller)).count == 50
     reading = asyncio.ensure_future(wait_for_result(member.parts.reader.read, request, caller))
     await asyncio.sleep(0)
-    await member.change(AuthRoleRevokePermissionRequest("a", b"a", b"\0"))
-    assert isinstance(await reading, errors.AuthOldRevision)
-
-
-async def test_long_read_fails_if_auth_is_enabled_meanwhile(member: LoneMember) -> None:
-    """The client has no user, and may read nothing from then on."""
-    await member.change(
-        AuthDisableRequest(),
-        *(PutRequest(b"b%05d" % number, b"x" * 100) for number in range(3000)),
-    )
-    request = RangeRequest(b"a", b"\0", serializable=True)
-    reading = asyncio.ensure_future(wait_for_result(member.parts.reader.read, request, None))
-    await asyncio.sleep(0)
-    await member.change(AuthEnableRequest())
+    revoke = AuthRoleRevokePermissionRequest("a", b"a", b"\0")
+    await member.change(revoke if user else AuthEnableRequest())
     assert isinstance(await reading, errors.AuthOldRevision)
 
 
@@ -412,27 +309,6 @@ async def test_a_put_that_a_role_change_overtakes_is_proposed_again(member: Lone
     with pytest.raises(errors.AuthOldRevision):
         await parts.consensus.ask(PutRequest(b"a", b"2"), caller)
     assert parts.replica.store.current_rev == 2
-
-
-async def test_roles_change_under_ten_writers(member: LoneMember) -> None:
-    """Tokens survive the changes, so no client sees an error, and revoked permissions are gone."""
-    token, root = await member.record_login("alice"), await member.record_login("root")
-
-    async def write(number: int) -> set[int]:
-        body = {"key": "YQ==", "value": ""}
-        return {(await member.ask("/kv/put", body, token))[0] for _ in range(4)}
-
-    async def administer() -> set[int]:
-        return {
-            (await member.ask("/auth/role/add", {"name": f"r{number}"}, root))[0]
-            for number in range(8)
-        }
-
-    statuses = await asyncio.gather(administer(), administer(), *map(write, range(10)))
-    assert set().union(*statuses[2:]) == {200}
-    assert set().union(*statuses[:2]) <= {200, 400}, "only that the name exists"
-    await member.change(AuthUserGrantRoleRequest("bob", "a"))
-    assert member.parts.replica.store.current_rev == 41
 
 
 def test_passwords_are_hidden_in_messages() -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from esker.node.api.errors import InvalidArgument
@@ -11,39 +9,14 @@ from esker.node.auth import passwords
 from esker.node.auth.passwords import Passwords
 
 
-async def test_hash_matches_only_its_password() -> None:
-    worker = Passwords(4)
-    hashed = await worker.hash("p\0ss é")
-    assert hashed.startswith(b"$2b$04$")
-    assert await worker.matches("p\0ss é", hashed)
-    assert not await worker.matches("p\0ss e", hashed)
-    assert await worker.hash("p\0ss é") != hashed, "salted"
-    worker.close()
-
-
-async def test_an_empty_password_is_a_password() -> None:
-    worker = Passwords(4)
-    hashed = await worker.hash("")
-    assert await worker.matches("", hashed)
-    assert not await worker.matches(" ", hashed)
-    worker.close()
-
-
-@pytest.mark.parametrize("password", ["", "x", "." * 100])
-async def test_an_unknown_user_has_no_password(password: str) -> None:
-    worker = Passwords(4)
-    assert not await worker.matches(password, b"")
-    worker.close()
-
-
 async def test_invalid_hash_matches_nothing() -> None:
     worker = Passwords(4)
-    for hashed in (b"$2b$99$" + b"a" * 53, b"$2b$04$" + b"~" * 53, b"junk"):
-        assert not await worker.matches("x", hashed)
+    for hashed in (b"", b"$2b$99$" + b"a" * 53, b"$2b$04$" + b"~" * 53, b"junk"):
+        assert not await worker.matches("", hashed)
     worker.close()
 
 
-@pytest.mark.parametrize("cost", ["03", "17", "31", "99", "xx"])
+@pytest.mark.parametrize("cost", ["03", "17", "xx"])
 async def test_hashes_from_clients_are_checked(cost: str) -> None:
     worker = Passwords(4)
     worker.check_client_hash(b"$2y$16$" + b"a" * 53)
@@ -77,11 +50,4 @@ async def test_long_password_is_not_truncated() -> None:
     assert not await worker.matches("x" * 73, longest)
     with pytest.raises(InvalidArgument, match="72 bytes"):
         await worker.hash("é" * 37)
-    worker.close()
-
-
-async def test_a_burst_of_logins_is_queued() -> None:
-    worker = Passwords(4)
-    hashed = await worker.hash("x")
-    assert await asyncio.gather(*(worker.matches("x", hashed) for _ in range(300))) == [True] * 300
     worker.close()

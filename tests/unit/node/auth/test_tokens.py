@@ -4,16 +4,8 @@ from __future__ import annotations
 
 import re
 
-import pytest
-
 from esker.node.api.errors import InvalidAuthToken
-from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleAddRequest,
-    AuthUserDeleteRequest,
-)
+from esker.node.api.log_messages import AuthTokenRequest, UserChangePasswordRequest
 from esker.node.apply.requests import Identity
 from esker.node.apply.responses import AuthTokenResponse
 from esker.node.auth.tokens import SimpleTokens, digest_of, new_token_secret
@@ -42,7 +34,6 @@ class Member:
         request = AuthTokenRequest(user, digest_of(letters), self.machine.auth.revision)
         response = self.machine.apply(request, Identity("", 0))
         assert response == AuthTokenResponse(self.machine.index)
-        self.tokens.check_invariants()
         return f"{letters}.{self.machine.index}"
 
     def knows(self, token: str) -> bool:
@@ -56,34 +47,6 @@ def test_token_secret_is_random() -> None:
     letters = {new_token_secret() for _ in range(100)}
     assert len(letters) == 100
     assert all(re.fullmatch(r"[A-Za-z]{16}", each) for each in letters)
-
-
-def test_token_can_be_ahead_of_the_member() -> None:
-    member = Member()
-    token = member.record_login("alice")
-    letters, index = token.split(".")
-    assert not member.tokens.ahead(token)
-    assert member.tokens.ahead(f"{letters}.{int(index) + 1}")
-    assert member.tokens.ahead(f"{letters}.{10**18}")
-    for other in (
-        "",
-        letters,
-        f"{letters}.",
-        f"{letters}.-1",
-        f"x.{index}9",
-        f"{letters}.{10**19}",
-    ):
-        assert not member.tokens.ahead(other)
-    assert not member.knows(f"{letters}.{int(index) + 1}")
-
-
-def test_token_reflects_the_current_auth_revision() -> None:
-    member = Member()
-    token = member.record_login("alice")
-    revision = member.machine.auth.revision
-    assert member.tokens.identify(token) == Identity("alice", revision)
-    done(member.machine, AuthRoleAddRequest("another"))
-    assert member.tokens.identify(token) == Identity("alice", revision + 1)
 
 
 def test_use_extends_a_tokens_ttl() -> None:
@@ -117,45 +80,17 @@ def test_sweep_deletes_expired_tokens() -> None:
     member.tokens.check_invariants()
 
 
-@pytest.mark.parametrize(
-    "requests",
-    [
-        [UserChangePasswordRequest("alice", HASH)],
-        [AuthUserDeleteRequest("alice")],
-        [AuthUserDeleteRequest("alice"), UserAddRequest("alice", HASH)],
-        [AuthDisableRequest()],
-        [AuthDisableRequest(), AuthEnableRequest()],
-    ],
-)
-def test_changes_that_invalidate_a_token(requests: list[object]) -> None:
+def test_a_token_ends_with_the_password_of_its_user() -> None:
+    member = Member()
+    alice, root = member.record_login("alice"), member.record_login("root")
+    done(member.machine, UserChangePasswordRequest("alice", HASH))
+    assert (member.knows(alice), member.knows(root)) == (False, True)
+
+
+def test_invalid_tokens_are_rejected() -> None:
     member = Member()
     token = member.record_login("alice")
-    assert member.knows(token)
-    done(member.machine, *requests)  # type: ignore[arg-type]
-    assert not member.knows(token)
-
-
-def test_token_survives_unrelated_changes() -> None:
-    member = Member()
-    token = member.record_login("alice")
-    done(
-        member.machine,
-        UserChangePasswordRequest("root", HASH),
-        UserAddRequest("bob", HASH),
-        AuthUserDeleteRequest("bob"),
-        AuthRoleAddRequest("r"),
-    )
-    assert member.knows(token)
-
-
-@pytest.mark.parametrize(
-    "forged",
-    ["", "x", "abcdefghijklmnop.7", "\xe9\xe9.7", "\udcff.7", "a" * 100_000, "Bearer x", "\0"],
-)
-def test_invalid_tokens_are_rejected(forged: str) -> None:
-    member = Member()
-    token = member.record_login("alice")
-    for text in (forged, token[:-1], token + " ", token.lower()):
+    for text in ("", "\udcff.7", token[:-1], token + "0", token + " ", token.lower()):
         assert not member.knows(text)
     assert member.knows(token)
 

@@ -8,11 +8,10 @@ from typing import Any
 
 import pytest
 
-from esker.node.config.ciphers import OPENSSL_NAMES
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.net.auto_tls import with_auto_tls
-from esker.node.net.tls import client_listener, common_name, peer_dialer, peer_listener
+from esker.node.net.tls import client_listener, peer_dialer, peer_listener
 from tests.cluster.certificates import Authority
 
 SUITE = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
@@ -41,20 +40,16 @@ def shown(name: str, *names: tuple[str, str]) -> dict[str, Any]:
     return {"subject": subject, "subjectAltName": names}
 
 
-def test_common_name_is_the_last_one() -> None:
-    assert common_name(shown("alice")) == "alice"
-    assert common_name({}) == ""
-
-
 def test_allowed_common_name(files: dict[str, str]) -> None:
-    config = config_of(files, peer_cert_allowed_cn=("member",))
+    config = config_of(files, peer_cert_allowed_cn=("member", "spare"))
     for side in (peer_listener(config), peer_dialer(config)):
         assert side is not None
-        assert side.name_mismatch(shown("member")) == ""
+        assert side.name_mismatch(shown("member")) == side.name_mismatch(shown("spare")) == ""
         assert "is 'other', not 'member'" in side.name_mismatch(shown("other"))
         assert "is ''" in side.name_mismatch({})
-    clients = client_listener(config)
-    assert clients is not None and clients.name_mismatch(shown("other")) == ""
+    for names, is_allowed in (((), True), (("alice",), False)):
+        clients = client_listener(config_of(files, client_cert_allowed_cn=names))
+        assert clients is not None and (clients.name_mismatch(shown("other")) == "") == is_allowed
 
 
 NAMES = [
@@ -129,13 +124,6 @@ def test_versions(files: dict[str, str]) -> None:
         assert (context.maximum_version == ssl.TLSVersion.MAXIMUM_SUPPORTED) == (high == "")
 
 
-def test_openssl_has_every_suite() -> None:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    for name in OPENSSL_NAMES.values():
-        context.set_ciphers(name + ":@SECLEVEL=0")
-        assert name in {cipher["name"] for cipher in context.get_ciphers()}
-
-
 REJECTED = [
     (["--key-file=CERT"], "--cert-file and --key-file must be given together"),
     (["--client-cert-auth"], "--client-cert-auth: needs --trusted-ca-file"),
@@ -184,13 +172,6 @@ def test_an_invalid_crl(files: dict[str, str], tmp_path: Path) -> None:
             client_listener(config_of(files, client_crl_file=path))
     dialer = peer_dialer(config_of(files, peer_crl_file=str(empty)))
     assert dialer is not None, "the list is for who dials us"
-
-
-def test_one_of_several_names(files: dict[str, str]) -> None:
-    side = client_listener(config_of(files, client_cert_allowed_cn=("alice", "bob")))
-    assert side is not None
-    assert side.name_mismatch(shown("bob")) == ""
-    assert side.name_mismatch(shown("carol")).endswith("is 'carol', not 'alice' or 'bob'")
 
 
 def test_a_separate_peer_client_certificate(

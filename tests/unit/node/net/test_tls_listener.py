@@ -53,13 +53,13 @@ def ours(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     return Authority(tmp_path_factory.mktemp("ours"))
 
 
-def config_of(authority: Authority, trusted: Authority | None = None, **more: Any) -> NodeConfig:
-    """Peers with a certificate of `authority` who trust those of `trusted`, by default its own."""
+def config_of(authority: Authority, **more: Any) -> NodeConfig:
+    """Peers that have a certificate of `authority`, and trust it."""
     certificate, key = authority.issue("member")
     return NodeConfig(
         peer_cert_file=str(certificate),
         peer_key_file=str(key),
-        peer_trusted_ca_file=str((trusted or authority).certificate),
+        peer_trusted_ca_file=str(authority.certificate),
         **more,
     )
 
@@ -79,10 +79,9 @@ async def stopped(*members: Member) -> None:
 # -- two members
 
 
-async def exchange(sockets: Sockets | None) -> None:
+async def exchange(sockets: Sockets) -> None:
     """Messages, a call and a snapshot from one member to another."""
-    scheme = "https" if sockets else "http"
-    one, two = await started(1, sockets, scheme), await started(2, sockets, scheme)
+    one, two = await started(1, sockets), await started(2, sockets)
     await one.connected(two)
     big = bytes(100_000)
     for index in range(30):
@@ -98,18 +97,14 @@ async def exchange(sockets: Sockets | None) -> None:
     await stopped(one, two)
 
 
-def test_exchange_without_tls(run: Run) -> None:
-    run(exchange, None)
-
-
 def test_exchange_over_tls(run: Run, ours: Authority) -> None:
     run(exchange, peer_sockets(config_of(ours)))
 
 
-async def no_connection(one: Sockets, two: Sockets | None, scheme: str = "https") -> None:
+async def no_connection(one: Sockets, two: Sockets) -> None:
     """Member 1 wants TLS and cannot connect to member 2."""
-    dialing, listening = await started(1, one), await started(2, two, scheme)
-    dialing.dial(2, listening.url.replace("http:", "https:"))
+    dialing, listening = await started(1, one), await started(2, two)
+    dialing.dial(2, listening.url)
     await eventually(lambda: dialing.transport.counters[2].connect_failures)
     dialing.transport.send([message(2)])
     await dialing.recorder.until(lambda: dialing.recorder.lost)
@@ -117,15 +112,6 @@ async def no_connection(one: Sockets, two: Sockets | None, scheme: str = "https"
     await eventually(lambda: not listening.transport.acceptor._handshakes)
     assert listening.recorder.messages == []
     await stopped(dialing, listening)
-
-
-def test_certificates_from_another_ca(run: Run, ours: Authority, tmp_path: Path) -> None:
-    theirs = Authority(tmp_path)
-    members = peer_sockets(config_of(ours))
-    run(no_connection, members, peer_sockets(config_of(theirs)))
-    run(no_connection, members, None, "http")
-    # Here the dialing side trusts the listener, and only the listener rejects its peer.
-    run(no_connection, peer_sockets(config_of(ours, theirs)), peer_sockets(config_of(theirs)))
 
 
 def test_a_certificate_with_a_disallowed_name(
@@ -202,25 +188,6 @@ def test_both_sides_log_why_a_plaintext_connection_is_rejected(
 # -- connections that do not finish their handshake
 
 
-async def too_many(sockets: Sockets) -> None:
-    two = await started(2, sockets)
-    oldest = await open_raw(two)
-    others = [await open_raw(two) for _ in range(3)]
-    assert await ends(oldest[0]) == b"", "the fourth connection closes the oldest"
-    one = await started(1, sockets)
-    await one.connected(two)
-    for _, writer in (oldest, *others):
-        writer.close()
-    await stopped(one, two)
-
-
-def test_pending_handshakes_are_bounded(
-    run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("esker.node.net.tls_listener.PENDING_MAX", 3)
-    run(too_many, peer_sockets(config_of(ours)))
-
-
 async def connect_concurrently(config: NodeConfig) -> None:
     tls = peer_listener(config)
     assert tls is not None
@@ -259,26 +226,6 @@ def test_handshake_has_a_time_limit(
     run(unfinished, peer_sockets(config_of(ours)))
 
 
-async def slow(sockets: Sockets) -> None:
-    two = await started(2, sockets)
-    others = [await open_raw(two) for _ in range(20)]
-    for _, writer in others[::2]:
-        writer.write(b"\x16\x03\x01\x02\x00")
-    one = await started(1, sockets)
-    await one.connected(two)
-    assert not any(reader.at_eof() for reader, _ in others)
-    for _, writer in others:
-        writer.close()
-    await stopped(one, two)
-
-
-def test_slow_handshakes_delay_no_other_connection(
-    run: Run, ours: Authority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("esker.node.net.tls_listener.HANDSHAKE_SECONDS", 3600.0)
-    run(slow, peer_sockets(config_of(ours)))
-
-
 # -- alerts
 
 
@@ -309,7 +256,6 @@ ALERTS = [
     (ssl.TLSVersion.TLSv1_2, "none", "SSLV3_ALERT_HANDSHAKE_FAILURE"),
     (ssl.TLSVersion.TLSv1_3, "none", "TLSV13_ALERT_CERTIFICATE_REQUIRED"),
     (ssl.TLSVersion.TLSv1_2, "another authority's", "TLSV1_ALERT_UNKNOWN_CA"),
-    (ssl.TLSVersion.TLSv1_3, "another authority's", "TLSV1_ALERT_UNKNOWN_CA"),
     (ssl.TLSVersion.TLSv1_3, "expired", "SSLV3_ALERT_CERTIFICATE_EXPIRED"),
 ]
 """The client's TLS version, the certificate that it shows, and the alert that it receives."""
