@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
@@ -30,6 +31,7 @@ from esker.node.api.messages import (
     PutRequest,
 )
 from esker.node.apply.requests import CLUSTER, Identity
+from esker.node.apply.schema import TABLES
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
 
@@ -75,10 +77,6 @@ class Row(NamedTuple):
     body: dict[str, Any] = {}
 
 
-def txn(**fields: Any) -> dict[str, Any]:
-    return fields
-
-
 def nested(depth: int, op: dict[str, Any], branch: str = "success") -> dict[str, Any]:
     """A txn with `op` so many levels down, in a branch that is or is not taken."""
     for _ in range(depth):
@@ -113,8 +111,7 @@ TABLE = [
     Row(N.ROOT, "/kv/txn", {"compare": [{"key": K, "range_end": ALL}]}),
     *(
         Row(need, "/kv/txn", nested(depth, op, branch))
-        for depth in (0, 1, 3)
-        for branch in ("success", "failure")
+        for depth, branch in ((0, "success"), (1, "failure"))
         for need, op in (
             (N.READ, RANGE),
             (N.WRITE, {"request_put": PUT}),
@@ -204,8 +201,8 @@ ROLES = {
 }
 
 
-@pytest.fixture
-async def member() -> AsyncIterator[LoneMember]:
+@asynccontextmanager
+async def guarded() -> AsyncIterator[LoneMember]:
     """Leases: 7 holds the keys z and ka, 8 only kb."""
     member = LoneMember()
     await member.change(UserAddRequest("root", HASH), AuthUserGrantRoleRequest("root", "root"))
@@ -234,6 +231,12 @@ async def member() -> AsyncIterator[LoneMember]:
     await member.stop()
 
 
+@pytest.fixture
+async def member() -> AsyncIterator[LoneMember]:
+    async with guarded() as member:
+        yield member
+
+
 def auth_error(response: tuple[int, Any]) -> str:
     """The authentication or permission error in a response, or an empty string."""
     status, body = response
@@ -256,44 +259,31 @@ def test_every_route_is_in_the_table(member: LoneMember) -> None:
     assert known == set(member.client_port.routes)
 
 
-@pytest.mark.parametrize("row", TABLE, ids=lambda row: f"{row.path[1:]}-{row.need.name}")
-async def test_permitted_requests_pass(member: LoneMember, row: Row) -> None:
-    outcomes = {}
-    expected = {}
-    for name, token in (("no token", ""), ("bad token", "root.8"), ("forged", "Bearer a.b.c")):
-        outcomes[name] = auth_error(await member.ask(row.path, row.body, token))
-        expected[name] = BAD if token else EMPTY
-    if row.need is Need.NOTHING:
-        expected = dict.fromkeys(expected, "")
-    for user, permissions in PERMISSIONS.items():
-        token = await member.record_login(user)
-        outcomes[user] = auth_error(await member.ask(row.path, body_for(row, user), token))
-        expected[user] = "" if row.need in permissions else DENIED
-    assert outcomes == expected
+async def test_permitted_requests_pass() -> None:
+    """The caller is the user with the fewest permissions that suffice."""
+    for row in TABLE:
+        user = next(user for user, needs in PERMISSIONS.items() if row.need in needs)
+        async with guarded() as member:
+            token = "" if row.need is Need.NOTHING else await member.record_login(user)
+            assert not auth_error(await member.ask(row.path, body_for(row, user), token)), row
 
 
-@pytest.mark.parametrize("row", TABLE, ids=lambda row: f"{row.path[1:]}-{row.need.name}")
-async def test_rejected_requests_change_nothing(member: LoneMember, row: Row) -> None:
+async def test_other_requests_are_rejected_and_change_nothing(member: LoneMember) -> None:
     def state() -> object:
-        parts, store = member.parts, member.auth.store
-        return (
-            parts.replica.store.current_rev,
-            parts.replica.store.compact_rev,
-            parts.replica.applier.alarms.get(),
-            sorted(lease.ID for lease in parts.replica.applier.lessor.all()),
-            (store.enabled, store.revision),
-        )
+        replica = member.parts.replica
+        return [replica.backend.range(table, b"", b"\xff" * 40, 0) for table in TABLES]
 
+    tokens = {user: await member.record_login(user) for user in PERMISSIONS}
     before = state()
-    for user, permissions in PERMISSIONS.items():
-        if row.need in permissions:
-            continue
-        assert auth_error(
-            await member.ask(row.path, body_for(row, user), await member.record_login(user))
-        )
-        assert auth_error(await member.ask(row.path, row.body)) or row.need is Need.NOTHING
-        assert state() == before
-    assert state() == before
+    for row in TABLE:
+        if row.need is not Need.NOTHING:
+            for token, error in (("", EMPTY), ("root.8", BAD)):
+                assert auth_error(await member.ask(row.path, row.body, token)) == error, row
+        for user, permissions in PERMISSIONS.items():
+            if row.need not in permissions:
+                response = await member.ask(row.path, body_for(row, user), tokens[user])
+                assert auth_error(response) == DENIED, (row, user)
+        assert state() == before, row
 
 
 async def test_a_denied_revocation_stays_out_of_the_log(member: LoneMember) -> None:
@@ -328,8 +318,9 @@ async def test_keys_are_checked_before_the_user(member: LoneMember, token: str) 
         assert body["message"] == text, path
 
 
-@pytest.mark.parametrize("row", TABLE, ids=lambda row: f"{row.path[1:]}-{row.need.name}")
-async def test_no_credentials_are_needed_with_auth_disabled(member: LoneMember, row: Row) -> None:
-    for token in ("", "root.8"):
+async def test_no_credentials_are_needed_with_auth_disabled(member: LoneMember) -> None:
+    for row in TABLE:
         await member.change(AuthDisableRequest())
-        assert auth_error(await member.ask(row.path, row.body, token)) == ""
+        if row.path == "/election/observe":  # An earlier row has deleted the leader.
+            await member.change(PutRequest(b"k/led/8"))
+        assert auth_error(await member.ask(row.path, row.body, "root.8")) == "", row

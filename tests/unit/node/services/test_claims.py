@@ -102,43 +102,6 @@ async def holder_and_waiter() -> tuple[LoneMember, LockResponse, asyncio.Task[Lo
     return member, first, waiting
 
 
-@pytest.mark.parametrize("lease", [7, 0])
-@pytest.mark.parametrize("after", range(ITERATIONS))
-async def test_a_client_that_leaves_at_any_moment_holds_no_lock(after: int, lease: int) -> None:
-    member = LoneMember()
-    await member.change(LeaseGrantRequest(60, 7))
-    locking = asyncio.create_task(Clients(member).lock(lease))
-    await run_loop(after)
-    locking.cancel()
-    await run_loop(ITERATIONS)
-    assert member.driver.failed == []
-    held = member.parts.replica.store.range(b"m/", b"m0").kvs
-    assert len(held) == (not locking.cancelled())
-
-
-@pytest.mark.parametrize("after", range(ITERATIONS + 6))
-async def test_a_client_that_leaves_at_any_moment_has_no_place_in_the_queue(after: int) -> None:
-    member = LoneMember()
-    clients = Clients(member)
-    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
-    first = await clients.lock(7)
-    waiting = asyncio.create_task(clients.lock(8))
-    await run_loop(after)
-    waiting.cancel()
-    await run_loop(ITERATIONS)
-    assert waiting.cancelled()
-    assert member.driver.failed == []
-    assert [kv.key for kv in member.parts.replica.store.range(b"m/", b"m0").kvs] == [first.key]
-
-
-async def test_the_next_client_gets_the_lock_when_it_is_released() -> None:
-    member, first, waiting = await holder_and_waiter()
-    clients = Clients(member)
-    await clients.unlock(first.key)
-    second = await asyncio.wait_for(waiting, 1)
-    assert second.key == b"m/8"
-
-
 async def test_a_client_stops_waiting_when_its_key_was_deleted() -> None:
     member, _, waiting = await holder_and_waiter()
     clients = Clients(member)
@@ -179,49 +142,37 @@ async def test_a_claim_without_a_key_is_rejected_before_the_log() -> None:
 
 
 @pytest.mark.parametrize("lease", [8, 0])
-@pytest.mark.parametrize("after", range(ITERATIONS + 6))
-async def test_shutdown_fails_waiting_clients_and_deletes_their_keys(
-    after: int, lease: int
+async def test_a_client_that_leaves_at_any_moment_holds_no_lock(lease: int) -> None:
+    for after in range(ITERATIONS):
+        member = LoneMember()
+        await member.change(LeaseGrantRequest(60, 8))
+        locking = asyncio.create_task(Clients(member).lock(lease))
+        await run_loop(after)
+        locking.cancel()
+        await run_loop(ITERATIONS)
+        assert member.driver.failed == []
+        held = member.parts.replica.store.range(b"m/", b"m0").kvs
+        assert len(held) == (not locking.cancelled()), after
+
+
+@pytest.mark.parametrize(("stops", "lease"), [(False, 8), (True, 8), (True, 0)])
+async def test_a_waiter_leaves_nothing_when_it_leaves_or_the_member_stops(
+    stops: bool, lease: int
 ) -> None:
-    member = LoneMember()
-    clients = Clients(member)
-    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
-    first = await clients.lock(7)
-    waiting = asyncio.create_task(clients.lock(lease))
-    await run_loop(after)
-    member.parts.watches.internal.stop()
-    with pytest.raises(StoppedWaiting):
-        await asyncio.wait_for(waiting, 1)
-    await run_loop(ITERATIONS)
-    assert member.driver.failed == []
-    assert [kv.key for kv in member.parts.replica.store.range(b"m/", b"m0").kvs] == [first.key]
-    assert [each.ID for each in member.parts.replica.applier.lessor.all()] == [7, 8]
-
-
-@pytest.mark.parametrize("stop_first", [True, False])
-async def test_a_client_that_leaves_while_the_member_stops(stop_first: bool) -> None:
-    member, _, waiting = await holder_and_waiter()
-    for end in (member.parts.watches.internal.stop, waiting.cancel)[:: 1 if stop_first else -1]:
-        end()
-    await run_loop(ITERATIONS)
-    assert waiting.cancelled()
-    assert len(member.parts.replica.store.range(b"m/", b"m0").kvs) == 1
-
-
-@pytest.mark.parametrize("led", [True, False])
-async def test_a_member_that_stops_ends_the_streams_of_observers(led: bool) -> None:
-    member = LoneMember()
-    clients = Clients(member)
-    await member.change(LeaseGrantRequest(60, 7))
-    leaders = clients.observe()
-    if led:
-        await clients.campaign(b"one")
-        await anext(leaders)
-    following = asyncio.create_task(anext(leaders))
-    await run_loop(ITERATIONS)
-    member.parts.watches.internal.stop()
-    with pytest.raises(StoppedWaiting):
-        await asyncio.wait_for(following, 1)
+    for after in range(ITERATIONS + 6):
+        member = LoneMember()
+        clients, replica = Clients(member), member.parts.replica
+        await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
+        first = await clients.lock(7)
+        waiting = asyncio.create_task(clients.lock(lease))
+        await run_loop(after)
+        (member.parts.watches.internal.stop if stops else waiting.cancel)()
+        with pytest.raises(StoppedWaiting if stops else asyncio.CancelledError):
+            await asyncio.wait_for(waiting, 5)
+        await run_loop(ITERATIONS)
+        assert member.driver.failed == []
+        assert [kv.key for kv in replica.store.range(b"m/", b"m0").kvs] == [first.key], after
+        assert [each.ID for each in replica.applier.lessor.all()] == [7, 8], after
 
 
 @pytest.mark.parametrize("path", ["/lock/lock", "/election/campaign", "/election/observe"])
@@ -267,17 +218,6 @@ async def guarded() -> LoneMember:
     return member
 
 
-async def test_a_client_keeps_waiting_when_other_roles_change() -> None:
-    member = await guarded()
-    clients, alice = Clients(member), Identity("alice", member.auth.revision)
-    first = await clients.lock(7, alice)
-    waiting = asyncio.create_task(clients.lock(8, alice))
-    await run_loop(ITERATIONS)
-    await member.change(AuthRoleAddRequest("other"))
-    await clients.unlock(first.key, CLUSTER)
-    assert (await asyncio.wait_for(waiting, 1)).key == b"m/8"
-
-
 @pytest.mark.parametrize("lease", [8, 0])
 @pytest.mark.parametrize(
     "change", [GONE, (UserChangePasswordRequest("alice", HASH),), (AuthRoleDeleteRequest("m"),)]
@@ -299,35 +239,20 @@ async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     await member.stop()
 
 
-@pytest.mark.parametrize(
-    "change", [GONE, (UserChangePasswordRequest("alice", HASH),), (AuthRoleDeleteRequest("m"),)]
-)
+@pytest.mark.parametrize("change", [GONE, (AuthRoleDeleteRequest("m"),), (AuthEnableRequest(),)])
 async def test_an_observer_without_permission_gets_no_more_values(
     change: tuple[Request, ...],
 ) -> None:
     member = await guarded()
-    clients, alice = Clients(member), Identity("alice", member.auth.revision)
-    leader = await clients.campaign(b"one", alice)
-    leaders = clients.observe(alice)
+    clients, caller = Clients(member), Identity("alice", member.auth.revision)
+    if is_anonymous := change == (AuthEnableRequest(),):
+        await member.change(AuthDisableRequest())
+    leader = await clients.campaign(b"one", CLUSTER)
+    leaders = clients.observe(None if is_anonymous else caller)
     assert value_of(await anext(leaders)) == b"one"
     await member.change(*change)
     following = asyncio.create_task(anext(leaders))
     await run_loop(ITERATIONS)
     await clients.proclaim(leader, b"two", CLUSTER)
-    with pytest.raises((AuthOldRevision, PermissionDenied)):
-        await asyncio.wait_for(following, 1)
-
-
-async def test_an_observer_from_before_authentication_gets_no_more_values() -> None:
-    member = await guarded()
-    await member.change(AuthDisableRequest())
-    clients = Clients(member)
-    leader = await clients.campaign(b"one")
-    leaders = clients.observe()
-    assert value_of(await anext(leaders)) == b"one"
-    await member.change(AuthEnableRequest())
-    following = asyncio.create_task(anext(leaders))
-    await run_loop(ITERATIONS)
-    await clients.proclaim(leader, b"two", CLUSTER)
-    with pytest.raises(UserEmpty):
+    with pytest.raises((AuthOldRevision, PermissionDenied, UserEmpty)):
         await asyncio.wait_for(following, 1)

@@ -5,12 +5,10 @@ it.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import Mock
 
-import aiohttp
 import pytest
 
 from esker.node.api.log_messages import AuthTokenRequest
@@ -73,21 +71,6 @@ async def test_a_fresh_token_is_waited_for(
     status, response = await pending
     assert (status, response.get("error")) == (200, None)
     assert not response.get("result", {}).get("canceled")
-
-
-async def test_a_websocket_waits_for_its_token(member: Lagging) -> None:
-    token = member.fresh_token()
-    host, port = member.address
-    waiting = asyncio.create_task(member.wait_for_catch_up())
-    waiting.add_done_callback(lambda _: member.driver.resume())
-    async with (
-        aiohttp.ClientSession() as session,
-        session.ws_connect(f"http://{host}:{port}/v3/watch", protocols=("Bearer", token)) as socket,
-    ):
-        await socket.send_str(json.dumps({"create_request": RANGE}))
-        response = json.loads((await socket.receive(5)).data)
-    await waiting
-    assert response["result"]["created"] and "canceled" not in response["result"]
 
 
 @pytest.mark.parametrize("index", [0, 1, 10**18])

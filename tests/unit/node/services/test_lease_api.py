@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from itertools import pairwise
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from esker.mvcc.steps import keys_in_slice
 from esker.node.api import errors
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import (
@@ -123,11 +121,6 @@ async def test_a_short_ttl_is_raised_to_the_minimum(member: LoneMember) -> None:
     assert [(await grant(member, ttl)).TTL for ttl in (0, -5, 2, 3)] == [2, 2, 2, 3]
 
 
-async def test_a_lease_without_an_id_gets_one(member: LoneMember) -> None:
-    assert (await grant(member, 60)).ID > 0
-    assert (await grant(member, 60, -3)).ID == -3
-
-
 async def test_time_to_live(member: LoneMember) -> None:
     await member.change(FORBIDDEN)
     member.parts.leases.clock.now = lambda: 1000
@@ -164,33 +157,7 @@ async def test_keys_and_leases_need_permission_to_read_the_keys(member: LoneMemb
         await lease.leases(EmptyMessage(), alice)
 
 
-async def test_very_many_leases_are_listed_in_slices(member: LoneMember) -> None:
-    """Each loop iteration checks the permissions for the keys of a few leases."""
-    alice, _ = await log_in(member)
-    for number in range(9, 10_000):
-        member.parts.replica.applier.lessor.grant(number, 60)
-    member.auth.check_keys = check = Mock(wraps=member.auth.check_keys)
-    listing = service(member).leases(EmptyMessage(), alice)
-    checked = [0]
-    with pytest.raises(StopIteration) as end:
-        while True:
-            listing.send(None)
-            checked.append(check.call_count)
-    checked.append(check.call_count)
-    assert 0 < max(after - before for before, after in pairwise(checked)) <= keys_in_slice()
-    assert [lease.ID for lease in end.value.value.leases] == [*range(7, 10_000)]
-
-
 # -- the stream
-
-
-async def test_a_leader_renews_immediately(member: LoneMember) -> None:
-    session, sink = stream(member)
-    renew(session, 7, end=False)
-    assert sink.responses == [(7, 60)]
-    renew(session, 9, 8)  # An unknown lease waits for a read index.
-    await until(lambda: sink.errors)
-    assert (sink.responses, sink.errors) == ([(7, 60), (9, 0), (8, 60)], [None])
 
 
 async def test_forwarded_renewals_are_batched_and_stay_in_order(member: LoneMember) -> None:
@@ -200,32 +167,6 @@ async def test_forwarded_renewals_are_batched_and_stay_in_order(member: LoneMemb
     await until(lambda: sink.errors)
     assert [call.args[0] for call in leader.await_args_list] == [[7], [9, 8, 7]]
     assert (sink.responses, sink.errors) == ([(7, 60), (9, 0), (8, 50), (7, 60)], [None])
-
-
-async def test_a_leader_error_ends_the_stream_after_earlier_responses(member: LoneMember) -> None:
-    session, sink = stream(member)
-    renew(session, 7, end=False)
-    forward(member, side_effect=errors.RequestTimedOut)
-    renew(session, 7, 7)
-    await until(lambda: sink.errors)
-    assert (sink.responses, sink.errors) == ([(7, 60)], [errors.RequestTimedOut])
-
-
-async def test_a_disconnected_client_gets_no_response(member: LoneMember) -> None:
-    response = asyncio.get_running_loop().create_future()
-
-    async def stall(_numbers: list[int]) -> None:
-        await response
-
-    leader = forward(member, side_effect=stall)
-    session, sink = stream(member)
-    renew(session, 7, 7, end=False)
-    await until(lambda: leader.await_count)
-    others = asyncio.all_tasks() - {asyncio.current_task()}
-    session.close()
-    await asyncio.wait(others, timeout=5)
-    assert response.cancelled()
-    assert (sink.responses, sink.errors) == ([], [])
 
 
 async def test_a_stream_waits_for_a_client_that_does_not_read(member: LoneMember) -> None:

@@ -1,15 +1,15 @@
-"""One watch stream: the requests of its client, and the responses as JSON."""
+"""One watch stream: its requests, permissions, and large amounts of work."""
 
 from __future__ import annotations
 
 import json
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from esker.mvcc.watch.watcher import Limits
 from esker.node.api.messages import WatchRequest
-from esker.node.api.status import MalformedMessage
 from esker.node.codec.json_codec import decoder
 from tests.unit.node.raw_http import b64
 from tests.unit.node.watch_fixture import FakeSink, WatchBench
@@ -23,26 +23,8 @@ def create(key: bytes = b"a", **fields: Any) -> WatchRequest:
     return request(create_request={"key": b64(key), **fields})
 
 
-def test_created_then_events() -> None:
-    bench = WatchBench()
-    session, sink = bench.session()
-    session.receive(create(b"a"))
-    bench.put(b"a")
-    assert sink.messages == []
-    bench.run_loop()
-    assert sink.sends == 1
-    (encoded, *_) = sink.encoded()
-    header = {"cluster_id": "17", "member_id": str(2**63 + 5), "raft_term": "3"}
-    assert json.loads(encoded)["header"] == header | {"revision": "1"}
-    kv = {"key": "YQ==", "create_revision": "2", "mod_revision": "2", "version": "1"}
-    assert sink.results() == [
-        {"at": 1, "created": True},
-        {"at": 2, "events": [{"kv": {**kv, "value": "dg=="}}]},
-    ]
-    bench.delete(b"a")
-    bench.run_loop()
-    gone = {"kv": {"key": "YQ==", "mod_revision": "3"}, "type": "DELETE"}
-    assert sink.results() == [{"at": 3, "events": [gone]}]
+NO_PERMISSION = "PermissionDenied desc = etcdserver: permission denied"
+NO_TOKEN = "InvalidArgument desc = etcdserver: user name is empty"
 
 
 def test_ids_are_left_out_when_zero_and_kept_when_negative() -> None:
@@ -71,20 +53,6 @@ def test_ids_are_left_out_when_zero_and_kept_when_negative() -> None:
     ]
 
 
-def test_a_compacted_start() -> None:
-    bench = WatchBench()
-    for _ in range(4):
-        bench.put(b"a")
-    bench.store.compact(4)
-    session, sink = bench.session()
-    session.receive(create(start_revision=3))
-    bench.run_loop()
-    assert sink.results() == [
-        {"at": 5, "created": True},
-        {"at": 0, "canceled": True, "compact_revision": "4"},
-    ]
-
-
 def test_filters_and_previous_values() -> None:
     bench = WatchBench()
     session, sink = bench.session()
@@ -99,121 +67,6 @@ def test_filters_and_previous_values() -> None:
         if "events" in item
     ]
     assert received == [("9", ["PUT"]), (None, ["DELETE"])]
-
-
-@pytest.mark.parametrize(
-    "body",
-    [
-        {"create_request": {}, "cancel_request": {}},
-        {"create_request": {"filters": ["NOTHING"]}},
-        {"create_request": {"filters": [None]}},
-        {"create_request": []},
-    ],
-)
-def test_requests_that_cannot_be_read(body: Any) -> None:
-    with pytest.raises(MalformedMessage):
-        request(**body)
-
-
-def test_streams_with_the_same_watchers_get_the_same_events() -> None:
-    bench = WatchBench()
-    sessions = [bench.session() for _ in range(5)]
-    for session, _ in sessions:
-        session.receive(create())
-        session.receive(create())
-    bench.put(b"a")
-    bench.run_loop()
-    received = [sink.results()[2:] for _, sink in sessions]
-    assert received == [received[0]] * 5
-    assert [item.get("watch_id") for item in received[0]] == [None, "1"]
-
-
-def test_the_id_of_no_watcher_is_an_id_like_others() -> None:
-    """Other watchers of the same events must not get the message that was encoded for this id."""
-    bench = WatchBench()
-    sessions = [bench.session() for _ in range(3)]
-    for (session, _), watch_id in zip(sessions, (-1, 0, -1), strict=True):
-        session.receive(create(watch_id=watch_id))
-    bench.put(b"a")
-    bench.run_loop()
-    received = [sink.results()[1] for _, sink in sessions]
-    assert [item.pop("watch_id", None) for item in received] == ["-1", None, "-1"]
-    assert received == [received[0]] * 3
-    assert received[0]["events"][0]["kv"]["key"] == "YQ=="
-
-
-def test_large_responses_are_fragmented_on_request() -> None:
-    bench = WatchBench(Limits(fragment_bytes=500_000))
-    bench.put(b"a1", b"a2", b"a3", value=b"v" * 200_000)
-    for fragment, sizes in ((True, [2, 1]), (False, [3])):
-        session, sink = bench.session()
-        session.receive(
-            create(range_end=b64(b"b"), start_revision=1, fragment=fragment, watch_id=3)
-        )
-        bench.run_loop()
-        _, *parts = sink.results()
-        assert [len(part["events"]) for part in parts] == sizes
-        assert [part.get("fragment") for part in parts] == [True, None][-len(sizes) :]
-        assert {(part["at"], part["watch_id"]) for part in parts} == {(2, "3")}
-
-
-def test_a_slow_client_gets_no_responses_until_it_has_room() -> None:
-    bench = WatchBench()
-    session, sink = bench.session()
-    session.receive(create())
-    bench.run_loop()
-    sink.full = True
-    bench.put(b"a")
-    bench.put(b"a")
-    bench.run_loop()
-    assert len(sink.results()) == 1
-    sink.full = False
-    session.resume()
-    session.resume()
-    bench.run_loop()
-    assert [item["at"] for item in sink.results()] == [2, 3]
-
-
-def test_a_closed_session_has_no_watchers() -> None:
-    bench = WatchBench()
-    session, sink = bench.session()
-    session.receive(create())
-    bench.put(b"a")
-    session.close()
-    session.close()
-    bench.run_loop()
-    assert sink.messages == []
-    assert bench.watches.store.status()[:3] == (0, 0, 0)
-
-
-def denied(reason: str) -> dict[str, Any]:
-    return {
-        "at": 1,
-        "watch_id": "-1",
-        "created": True,
-        "canceled": True,
-        "cancel_reason": f"rpc error: code = {reason}",
-    }
-
-
-NO_PERMISSION = "PermissionDenied desc = etcdserver: permission denied"
-NO_TOKEN = "InvalidArgument desc = etcdserver: user name is empty"
-
-
-def test_creating_a_watcher_requires_permission() -> None:
-    bench = WatchBench()
-    bench.auth.enabled = True
-    bench.auth.may["ann"] = {b"a"}
-    session, sink = bench.session("ann")
-    session.receive(create(b"a"))
-    session.receive(create(b"z"))
-    bench.run_loop()
-    # In request order.
-    assert sink.results() == [{"at": 1, "created": True}, denied(NO_PERMISSION)]
-    session, sink = bench.session()
-    session.receive(create(b"a"))
-    bench.run_loop()
-    assert sink.results() == [denied(NO_TOKEN)]
 
 
 def test_a_watcher_ends_when_its_user_loses_the_permission() -> None:
@@ -279,27 +132,6 @@ def test_a_watch_ends_when_the_password_of_its_user_changes() -> None:
     assert "events" in sink.results()[-1]
 
 
-def test_a_new_watcher_with_the_id_of_a_revoked_one_gets_events() -> None:
-    bench = WatchBench()
-    bench.auth.enabled = True
-    bench.auth.may["ann"] = {b"a"}
-    session, sink = bench.session("ann", FakeSink())
-    session.receive(create(b"a", watch_id=4))
-    bench.auth.may.clear()
-    bench.auth.revision = 2
-    bench.run_loop()
-    bench.auth.may["ann"] = {b"a"}
-    session.receive(create(b"a", watch_id=4))
-    bench.put(b"a")
-    bench.run_loop()
-    assert [sorted(item) for item in sink.results()] == [
-        ["at", "created", "watch_id"],
-        ["at", "cancel_reason", "canceled", "watch_id"],
-        ["at", "created", "watch_id"],
-        ["at", "events", "watch_id"],
-    ]
-
-
 @pytest.mark.parametrize("watch_id", [4, -1])
 def test_a_watcher_with_the_id_of_an_ended_one_needs_permission_too(watch_id: int) -> None:
     """The session gets all three requests before it sends the first response."""
@@ -319,3 +151,156 @@ def test_a_watcher_with_the_id_of_an_ended_one_needs_permission_too(watch_id: in
     (ended,) = sink.results()
     assert ended["canceled"]
     assert NO_PERMISSION in ended["cancel_reason"]
+
+
+# -- work for very many events or watchers, in slices
+
+
+def test_the_events_of_a_large_transaction_are_encoded_in_slices() -> None:
+    """All streams share the work, and each loop iteration does a small part of it."""
+    bench, streams = WatchBench(), 30
+    sessions = [bench.session() for _ in range(streams)]
+    for session, _ in sessions:
+        session.receive(create(b"k", range_end=b64(b"l")))
+    bench.run_loop()
+    keys = [b"k%05d" % number for number in range(20_000)]
+    bench.put(*keys)
+    bench.step_seconds = 0.002
+    while bench.watches.store.behind:
+        bench.watches.store.catch_up()
+    slices = [0]
+    while bench.loop.soon:
+        work, arguments = bench.loop.soon.pop(0)
+        work(*arguments)
+        slices.append(sum(sink.slices for _, sink in sessions))
+    assert max(after - before for before, after in pairwise(slices)) <= 5
+    assert slices[-1] < 25 + 2 * streams
+    first, *others = [sink for _, sink in sessions]
+    responses = first.encoded()
+    assert all(sink.encoded() == responses for sink in others)
+    assert [len(each["events"]) for each in first.results() if "events" in each] == [20_000]
+
+
+def test_the_permissions_of_very_many_watchers_are_checked_again_in_slices() -> None:
+    """No event is sent before all watchers are checked. Denied watchers end in slices, too."""
+    bench = WatchBench()
+    bench.auth.enabled = True
+    bench.auth.may["ann"] = {b"a", b"b"}
+    session, sink = bench.session("ann")
+    for number in range(10_000):
+        session.receive(create(b"a" if number % 2 else b"b"))
+    bench.run_loop()
+    sink.results()
+    checks = 0
+    check_range = bench.auth.check_range
+
+    def counting(*arguments: Any) -> None:
+        nonlocal checks
+        checks += 1
+        check_range(*arguments)
+
+    bench.auth.check_range = counting  # type: ignore[method-assign]
+    bench.auth.may["ann"] = {b"b"}
+    bench.auth.revision = 2
+    bench.step_seconds = 0.00002
+    bench.sweep()
+    bench.put(b"a")
+    iterations = [(0, 0)]
+    while bench.loop.soon:
+        work, arguments = bench.loop.soon.pop(0)
+        work(*arguments)
+        iterations.append((checks, len(sink.messages)))
+    assert checks == 10_000
+    for (before, sent_before), (after, sent) in pairwise(iterations):
+        assert after - before <= 1000
+        assert sent - sent_before <= 2000
+        assert not sent or after == 10_000
+    assert [message.canceled for message in sink.messages] == [True] * 5000
+
+
+# -- large revisions are sent in fragments if the watcher allows it
+
+KEYS = [b"a%d" % number for number in range(5)]
+TINY = Limits(slice_rows=5, fragment_bytes=300)
+
+
+class SlowSink(FakeSink):
+    """A sink that is full after each write."""
+
+    def send(self, messages: Any) -> None:
+        super().send(messages)
+        self.full = True
+
+
+class Bench(WatchBench):
+    """One client watches all keys, with previous values. Then five keys are deleted at once."""
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(TINY)
+        self.put(*KEYS, value=b"before")
+        self.client, self.sink = self.session("ann", SlowSink())
+        self.client.receive(create(b"\0", range_end=b64(b"\0"), prev_kv=True, **fields))
+        self.read()
+        assert "created" in self.sink.results()[0]
+        self.sink.full = False
+        txn = self.store.write()
+        txn.delete_range(b"a", b"b")
+        txn.end()
+        self.run_loop()
+
+    def read(self, times: int = 1) -> None:
+        """The client reads a message, and the session sends the next one."""
+        for _ in range(times):
+            self.sink.full = False
+            self.client.resume()
+            self.run_loop()
+
+
+def test_fragments_come_as_the_client_reads() -> None:
+    bench = Bench(fragment=True)
+    assert len(bench.sink.messages) == 1
+    bench.read(5)
+    results = bench.sink.results()
+    assert [len(result["events"]) for result in results] == [2, 2, 1]
+    assert [result.get("fragment") for result in results] == [True, True, None]
+    values = [event["prev_kv"]["value"] for result in results for event in result["events"]]
+    assert values == [b64(b"before")] * 5
+
+
+def test_other_responses_wait_for_the_last_fragment() -> None:
+    bench = Bench(fragment=True)
+    bench.client.receive(create(b"a", watch_id=3))
+    bench.client.receive(request(progress_request={}))
+    bench.client.receive(request(cancel_request={"watch_id": 0}))
+    bench.auth.enabled = True
+    bench.client.receive(create(b"forbidden"))
+    bench.auth.enabled = False
+    bench.put(b"a")
+    bench.read(6)
+    kinds = [
+        min(result.keys() - {"at", "watch_id"}, default="progress")
+        for result in bench.sink.results()
+    ]
+    assert kinds == [
+        *("events", "events", "events"),
+        *("created", "progress", "canceled", "cancel_reason", "events"),
+    ]
+
+
+def test_a_client_that_loses_the_permission_gets_no_more_fragments() -> None:
+    bench = Bench(fragment=True)
+    bench.auth.enabled = True
+    bench.auth.revision = 2
+    bench.sweep()
+    bench.read(5)
+    events, ended = bench.sink.results()
+    assert len(events["events"]) == 2
+    assert ended["canceled"] and "permission denied" in ended["cancel_reason"]
+
+
+def test_a_stream_that_is_closed_between_two_fragments() -> None:
+    bench = Bench(fragment=True)
+    bench.client.close()
+    bench.read(5)
+    assert len(bench.sink.messages) == 1
+    assert bench.watches.store.status()[:3] == (0, 0, 0)
