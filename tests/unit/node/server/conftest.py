@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.http_client import Client, started
 
 
@@ -14,6 +15,11 @@ async def client() -> AsyncIterator[Client]:
     client = await started()
     yield client
     await client.stop()
+
+
+@pytest.fixture
+async def member() -> LoneMember:
+    return LoneMember()
 
 
 @pytest.fixture(autouse=True)

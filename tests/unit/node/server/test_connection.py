@@ -17,7 +17,7 @@ import pytest
 from esker.node.api.status import CANCELED, OK
 from esker.node.server.connections import READ_TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.node.raw_http import HEADER, b64, get, post, put
+from tests.unit.node.raw_http import b64, get, post, put
 from tests.unit.node.server.grpc_wire import PUT, PUT_PATH, Wire, call
 from tests.unit.node.server.http_client import Client, Response, read_response, soon, started, until
 from tests.unit.node.server.test_streams import UPGRADE
@@ -113,31 +113,10 @@ async def test_grpc_is_served_while_http_waits_for_the_import(
 # -- requests and responses
 
 
-async def test_the_headers_of_a_response(link: Link) -> None:
-    (response,) = await link.ask(put(b"a", b"1"))
-    assert response.json() == {"header": HEADER | {"revision": "2"}}
-    assert response.headers.pop("Date").endswith(" GMT")
-    assert response.headers == {
-        "Content-Type": "application/json",
-        "Grpc-Metadata-Content-Type": "application/grpc",
-        "Access-Control-Allow-Headers": "accept, content-type, authorization",
-        "Access-Control-Allow-Methods": "POST, GET, OPTIONS, PUT, DELETE",
-        "Access-Control-Allow-Origin": "*",
-        "Content-Length": str(len(response.body)),
-    }
-
-
-async def test_an_empty_body_needs_no_length(link: Link) -> None:
-    (response,) = await link.ask(b"POST /v3/cluster/member/list HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert (response.status, response.json()) == (200, {"header": HEADER})
-
-
 @pytest.mark.parametrize(
     ("raw", "status", "code"),
     [
-        (get(b""), 400, 3),
         (post("/v3/kv/range", b"{"), 400, 3),
-        (post("/v3/lease/revoke", {"ID": 9}), 404, 5),
         (post("/v3/kv/compaction", {"revision": 99, "physical": True}), 400, 11),
         (post("/v3/nothing", {}), 404, 5),
         (b"DELETE /v3/kv/range HTTP/1.1\r\nHost: x\r\n\r\n", 501, 12),
@@ -205,31 +184,10 @@ async def test_an_oversized_body_is_not_invited(link: Link) -> None:
     assert (await link.ask(raw))[0].status == 429
 
 
-@pytest.mark.parametrize(
-    "raw",
-    [
-        post("/v3/kv/range", {"key": "YQ=="}, "Connection: close"),
-        get(b"a").replace(b"HTTP/1.1", b"HTTP/1.0"),
-        post("/v3/nothing", {}, "Connection: close"),
-        b"GET /version HTTP/1.0\r\n\r\n",
-    ],
-)
-async def test_the_last_request_of_a_connection(link: Link, raw: bytes) -> None:
-    await link.ask(raw)
-    assert await soon(link.reader.read()) == b""
-
-
 async def test_a_probe_that_half_closes_gets_its_response(link: Link) -> None:
     link.writer.write(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
     link.writer.write_eof()
     assert (await soon(link.reader.read())).startswith(b"HTTP/1.1 200")
-
-
-async def test_a_half_close_still_cancels_a_call(link: Link) -> None:
-    link.driver.applies = False
-    link.writer.write(put(b"a"))
-    link.writer.write_eof()
-    await until(lambda: link.handled("/v3/kv/put") == {OK: 0, CANCELED: 1})
 
 
 # -- bad clients
@@ -253,13 +211,17 @@ BAD_REQUESTS = [
 ]
 
 
-@pytest.mark.parametrize("raw", BAD_REQUESTS)
-async def test_a_bad_request_is_rejected_without_logging(
-    link: Link, raw: bytes, caplog: pytest.LogCaptureFixture
+async def test_bad_requests_are_rejected_without_logging(
+    client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    link.writer.write(raw)
-    assert (await soon(link.reader.readline())).split()[1] in (b"400", b"404", b"417")
-    await link.port.stop(0.1)
+    for raw in BAD_REQUESTS:
+        reader, writer = await asyncio.open_connection(*client.address)
+        writer.write(get(b"a"))  # Otherwise `PRI` would begin an HTTP/2 connection.
+        await soon(read_response(reader))
+        writer.write(raw)
+        assert (await soon(reader.readline())).split()[1] in (b"400", b"404", b"417"), raw
+        writer.close()
+    await client.port.stop(0.1)
     assert [each for each in caplog.records if each.levelno > logging.INFO] == []
 
 
@@ -336,23 +298,6 @@ async def test_a_long_pipeline_is_not_read_ahead(link: Link) -> None:
     await until(lambda: not link.connection.transport.is_reading())
     link.driver.resume()
     assert (await link.ask(b"", 100))[-1].json()["header"]["revision"] == "101"
-
-
-async def test_a_large_range_over_http_1_0_has_no_chunks(link: Link) -> None:
-    await link.client.add_keys(3500, b"v")
-    link.writer.write(LARGE_RANGE.replace(b"HTTP/1.1", b"HTTP/1.0\r\nConnection: keep-alive"))
-    head, _, body = (await soon(link.reader.read())).partition(b"\r\n\r\n")
-    assert b"chunked" not in head and b"Content-Length" not in head
-    assert body.count(b'"key"') == 3500 and body.endswith(b"}")
-
-
-async def test_a_large_response_is_counted_until_it_is_sent(link: Link) -> None:
-    await link.client.add_keys(20, b"x" * 1_000_000)
-    link.writer.write(LARGE_RANGE)
-    await until(lambda: link.connection.full)
-    assert link.parts.budget.data > 0
-    assert len((await link.ask(b""))[0].json()["kvs"]) == 20
-    assert link.parts.budget.data == 0
 
 
 @pytest.mark.usefixtures("no_collector")

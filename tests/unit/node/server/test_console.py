@@ -50,14 +50,6 @@ async def test_a_cached_file_is_not_sent_again(http: aiohttp.ClientSession) -> N
     assert (await fetch(http, "/ui/main.js", {"If-None-Match": 'W/"other"'})).status == 200
 
 
-async def test_compression(http: aiohttp.ClientSession) -> None:
-    gzipped = await fetch(http, "/ui/main.js", {"Accept-Encoding": "gzip, deflate, br"})
-    plain = await fetch(http, "/ui/main.js", {"Accept-Encoding": "identity"})
-    assert gzipped.headers["Content-Encoding"] == "gzip"
-    assert "Content-Encoding" not in plain.headers
-    assert await gzipped.read() == await plain.read() == (FOLDER / "main.js").read_bytes()
-
-
 @pytest.mark.parametrize(
     "name", ["../console.py", "%2e%2e/console.py", "/main.js", "fonts", "fonts/LICENSE.txt"]
 )

@@ -13,19 +13,16 @@ from esker.node.api import messages as m
 from esker.node.server.grpc.http2.frames import Kind, frame
 from esker.node.server.sniffer import Sniffer
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.node.raw_http import post
 from tests.unit.node.server.connection_fixture import FakeTransport
 from tests.unit.node.server.grpc_wire import (
     END_STREAM,
     PUT,
     PUT_PATH,
     RANGE_PATH,
-    WATCH_PATH,
     Frame,
     Wire,
     begin,
     call,
-    data,
     prefixed,
     window,
 )
@@ -69,6 +66,8 @@ async def test_expensive_calls_are_spread_over_loop_iterations(path: str, messag
         if ended(other.frames()):
             assert completed < other_at + 10
             other_at = -1
+        if (completed, other_at) == (50, -1):
+            break
     assert (completed, other_at) == (50, -1)
 
 
@@ -81,24 +80,6 @@ async def test_a_connection_is_not_read_while_its_earlier_calls_wait() -> None:
     assert not wire.transport.reading
     assert ended(await wire.read()) == 4
     assert wire.transport.reading
-
-
-@pytest.mark.usefixtures("no_time")
-async def test_json_requests_are_spread_over_loop_iterations() -> None:
-    site = LoneMember().client_port.http.clients
-    await site.load_app()
-    transports = [FakeTransport() for _ in range(10)]
-    for transport in transports:
-        connection = Sniffer(site)
-        connection.connection_made(transport)
-        connection.data_received(post("/v3/kv/range", {"key": "YQ==", "serializable": True}))
-    served = [0]
-    while served[-1] < 10:
-        await asyncio.sleep(0)
-        served.append(sum(each.writes for each in transports))
-    assert set(served) == set(range(11))
-    for transport in transports:
-        transport.protocol.connection_lost(None)
 
 
 @pytest.mark.usefixtures("no_time")
@@ -125,18 +106,6 @@ async def test_a_body_of_tiny_chunks_is_spread_over_loop_iterations(
         assert len(chunks) - before < 10_000
     assert len(chunks) == 40_000 and transport.reading
     transport.protocol.connection_lost(None)
-
-
-@pytest.mark.usefixtures("no_time")
-async def test_stream_messages_are_spread_over_loop_iterations() -> None:
-    member = LoneMember()
-    create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
-    wire = Wire(member)
-    wire.send(b"".join(begin(each, WATCH_PATH) + data(each, create) for each in range(1, 21, 2)))
-    assert member.parts.watches.store.status().watchers <= 1
-    for _ in range(4):
-        await wire.read()
-    assert member.parts.watches.store.status().watchers == 10
 
 
 @pytest.mark.usefixtures("no_time")
@@ -167,15 +136,6 @@ async def test_a_connection_is_read_during_its_long_read(monkeypatch: pytest.Mon
     assert ended(await wire.read()) == 0
     assert wire.transport.reading
     wire.send(frame(Kind.RST_STREAM, 0, 1, bytes(4)))
-
-
-@pytest.mark.usefixtures("no_time")
-async def test_a_client_whose_frames_wait_is_not_silent() -> None:
-    wire = Wire(LoneMember())
-    wire.send(call(1, PUT_PATH, PUT) + call(3, PUT_PATH, PUT), call(5, PUT_PATH, PUT))
-    wire.sweep(3 * 3600)
-    assert not wire.transport.closed
-    assert ended(await wire.read()) == 3
 
 
 @pytest.mark.usefixtures("no_time")

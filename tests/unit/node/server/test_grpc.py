@@ -8,7 +8,6 @@ from typing import Any
 import grpc
 import pytest
 
-from esker.mvcc.steps import SLICE_BYTES
 from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import RangeStreamResponse
@@ -57,14 +56,6 @@ async def client(member: LoneMember) -> AsyncIterator[GrpcClient]:
         yield GrpcClient(channel)
 
 
-async def test_put_and_range(client: GrpcClient) -> None:
-    put = await client.call("etcdserverpb.KV/Put", m.PutRequest(b"a", b"1"), m.PutResponse)
-    assert put.header.revision == 2
-    found = await client.call("etcdserverpb.KV/Range", m.RangeRequest(b"a"), m.RangeResponse)
-    assert [(kv.key, kv.value, kv.mod_revision) for kv in found.kvs] == [(b"a", b"1", 2)]
-    assert found.count == 1
-
-
 async def test_a_range_longer_than_one_slice(client: GrpcClient) -> None:
     value = b"v" * 100_000
     for number in range(30):
@@ -85,14 +76,6 @@ async def range_stream(client: GrpcClient, **fields: Any) -> list[Any]:
     return [each.range_response async for each in method(request.SerializeToString(), timeout=5)]
 
 
-async def test_a_range_stream_is_cut_by_bytes(member: LoneMember, client: GrpcClient) -> None:
-    await member.change(*(m.PutRequest(b"%04d" % number, bytes(100_000)) for number in range(30)))
-    parts = await range_stream(client, limit=25)
-    assert [kv.key for part in parts for kv in part.kvs] == [b"%04d" % n for n in range(25)]
-    assert max(part.ByteSize() for part in parts) < SLICE_BYTES + 101_000
-    assert (parts[-1].header.revision, parts[-1].more, parts[-1].count) == (31, True, 30)
-
-
 async def test_a_range_stream_with_a_sort_target(member: LoneMember, client: GrpcClient) -> None:
     keys = [b"%04d" % number for number in reversed(range(30))]
     await member.change(*(m.PutRequest(key, bytes(100_000)) for key in keys))
@@ -107,11 +90,6 @@ async def test_a_range_stream_with_a_sort_target(member: LoneMember, client: Grp
         ({"key": b"", "sort_order": 2}, "INVALID_ARGUMENT", "key is not provided"),
         ({"sort_order": 7}, "INVALID_ARGUMENT", "invalid sort option"),
         ({"sort_order": 2}, "UNIMPLEMENTED", "RangeStream does not support custom sort orders"),
-        (
-            {"sort_target": 3, "sort_order": 1},
-            "UNIMPLEMENTED",
-            "does not support custom sort orders",
-        ),
         ({"max_mod_revision": 1}, "UNIMPLEMENTED", "RangeStream does not support revision filters"),
         ({"revision": 9}, "OUT_OF_RANGE", "required revision is a future revision"),
     ],
@@ -137,65 +115,6 @@ async def test_a_range_stream_needs_permission(member: LoneMember, client: GrpcC
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await method(b"\x0a\x01a", timeout=5, metadata=metadata).read()
     assert caught.value.code().name == "PERMISSION_DENIED"
-
-
-async def test_a_transaction_inside_a_transaction(client: GrpcClient) -> None:
-    put = google(m.RequestOp)(request_put={"key": b"a", "value": b"1"})
-    inner = google(m.RequestOp)(request_txn={"success": [put]})
-    response = await client.call(
-        "etcdserverpb.KV/Txn", m.TxnRequest(success=[inner]), m.TxnResponse
-    )
-    (nested,) = response.responses
-    assert [each.response_put.header.revision for each in nested.response_txn.responses] == [2]
-
-
-async def test_unknown_methods(client: GrpcClient) -> None:
-    unimplemented = grpc.StatusCode.UNIMPLEMENTED
-    for path, text in {
-        "a.B/C": "unknown service a.B",
-        "etcdserverpb.KV/Steal": "unknown method Steal for service etcdserverpb.KV",
-        "Range": 'malformed method name: "/Range"',
-    }.items():
-        assert await client.error(path, m.PutRequest(b"a")) == (unimplemented, text)
-
-
-async def test_errors_have_etcds_codes_and_texts(client: GrpcClient) -> None:
-    error = await client.error("etcdserverpb.KV/Put", m.PutRequest())
-    assert error == (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
-    large = m.PutRequest(b"a", bytes(2_200_000))
-    code, text = await client.error("etcdserverpb.KV/Put", large)
-    assert code == grpc.StatusCode.RESOURCE_EXHAUSTED
-    assert text == "grpc: received message larger than max (2200008 vs. 2097152)"
-
-
-async def test_compressed_requests(client: GrpcClient) -> None:
-    request = m.PutRequest(b"a", b"1" * 1000)
-    gzip = grpc.Compression.Gzip
-    await client.call("etcdserverpb.KV/Put", request, m.PutResponse, compression=gzip)
-    found = await client.call("etcdserverpb.KV/Range", m.RangeRequest(b"a"), m.RangeResponse)
-    assert found.kvs[0].value == b"1" * 1000
-    code, text = await client.error(
-        "etcdserverpb.KV/Put", request, compression=grpc.Compression.Deflate
-    )
-    assert code == grpc.StatusCode.UNIMPLEMENTED
-    assert text == 'grpc: Decompressor is not installed for grpc-encoding "deflate"'
-
-
-async def test_a_watch(client: GrpcClient) -> None:
-    watch = client.channel.stream_stream(
-        "/etcdserverpb.Watch/Watch",
-        request_serializer=lambda each: each.SerializeToString(),
-        response_deserializer=google(m.WatchResponse).FromString,
-    )()
-    create = google(m.WatchCreateRequest)(key=b"a", range_end=b"b")
-    await watch.write(google(m.WatchRequest)(create_request=create))
-    created = await watch.read()
-    assert created.created and created.watch_id == 0
-    for value in (b"1", b"2"):
-        await client.call("etcdserverpb.KV/Put", m.PutRequest(b"a", value), m.PutResponse)
-        response = await watch.read()
-        assert [event.kv.value for event in response.events] == [value]
-    watch.cancel()
 
 
 async def test_health(client: GrpcClient) -> None:

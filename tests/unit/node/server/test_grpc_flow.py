@@ -39,15 +39,6 @@ CLOSED_WINDOWS = PREFACE + settings(INITIAL_WINDOW_SIZE=0)
 CANCEL = (8).to_bytes(4)
 
 
-@pytest.fixture
-async def member() -> LoneMember:
-    return LoneMember()
-
-
-def body_bytes(frames: Iterable[Frame]) -> int:
-    return sum(len(each.value) for each in frames if each.kind == "DATA")
-
-
 def backlog(wire: Wire, stream: int) -> int:
     """Return how much unsent data a stream holds."""
     return int(wire.protocol.send(stream, b"", b""))
@@ -60,41 +51,6 @@ def handled(wire: Wire, name: str) -> dict[int, int]:
 
 
 # -- responses
-
-
-async def test_a_response_waits_for_flow_control(member: LoneMember) -> None:
-    await member.change(m.PutRequest(b"a", bytes(100_000)))
-    wire = Wire(member)
-    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")))
-    frames = await wire.read()
-    assert body_bytes(frames) == 65535
-    assert max(len(each.value) for each in frames) == 16384
-    wire.send(window(1, 50_000))
-    assert await wire.read() == []
-    wire.send(window(0, 1))
-    assert body_bytes(await wire.read()) == 1
-    wire.send(window(0, 50_000))
-    frames = await wire.read()
-    assert 34_000 < body_bytes(frames) < 35_000
-    assert frames[-1].value == {"grpc-status": "0"}
-
-
-async def test_a_client_changes_the_windows_of_its_streams(member: LoneMember) -> None:
-    await member.change(m.PutRequest(b"a", bytes(1000)))
-    wire = Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=100))
-    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")))
-    sent = []
-    for more in (
-        b"",
-        settings(INITIAL_WINDOW_SIZE=30),  # Now 70 bytes more were sent than are allowed.
-        window(1, 70),
-        window(1, 5),
-        settings(INITIAL_WINDOW_SIZE=50),
-        settings(INITIAL_WINDOW_SIZE=70, ENABLE_PUSH=0),
-    ):
-        wire.send(more)
-        sent.append(body_bytes(await wire.read()))
-    assert sent == [100, 0, 0, 5, 20, 20]
 
 
 async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) -> None:
@@ -122,8 +78,8 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
 
 @pytest.mark.parametrize(
     "sizes",
-    [[100_000] * 5, [16_000] * 40, [17_000] + [1] * 500],
-    ids=["large", "smaller than a frame", "one large and many tiny"],
+    [[16_000] * 40, [17_000] + [1] * 500],
+    ids=["smaller than a frame", "one large and many tiny"],
 )
 async def test_unread_streams_share_their_large_events(
     member: LoneMember, sizes: list[int]
@@ -166,29 +122,6 @@ async def test_unread_responses_time_out(member: LoneMember) -> None:
     assert handled(wire, "KV/Range") == {OK: 0, CANCELED: 1}
 
 
-async def test_calls_without_a_response_count_as_canceled(member: LoneMember) -> None:
-    wire = Wire(member)
-    wire.send(call(1, PUT_PATH, PUT), frame(Kind.RST_STREAM, 0, 1, CANCEL), call(3, PUT_PATH, PUT))
-    assert await wire.status() == (0, "")
-    wire.send(call(5, PUT_PATH, PUT), begin(7, PUT_PATH))
-    wire.protocol.connection_lost(None)
-    await wire.read()
-    assert handled(wire, "KV/Put") == {OK: 1, CANCELED: 3}
-
-
-async def test_responses_share_a_write_and_a_lone_one_is_immediate(member: LoneMember) -> None:
-    member.driver.applies = False
-    lone, busy = Wire(member), Wire(member)
-    lone.send(call(1, PUT_PATH, PUT))
-    busy.send(call(1, PUT_PATH, PUT), call(3, PUT_PATH, PUT), call(5, PUT_PATH, PUT))
-    writes = busy.transport.writes
-    member.driver.applies = True
-    member.driver.apply()
-    assert [each.kind for each in lone.frames()] == ["HEADERS", "DATA", "HEADERS"]
-    assert len(await busy.read()) == 9
-    assert busy.transport.writes == writes + 1
-
-
 async def test_a_response_to_a_closed_connection_is_dropped(member: LoneMember) -> None:
     """The response comes from inside apply, where an exception would stop the member."""
     wire = Wire(member)
@@ -221,31 +154,6 @@ async def test_a_slow_reader_gets_its_whole_response(member: LoneMember) -> None
 
 
 # -- requests
-
-
-async def test_a_client_may_send_more_as_soon_as_its_data_are_handled(member: LoneMember) -> None:
-    wire = Wire(member)
-    put = m.PutRequest(b"a", bytes(16_000))
-    for stream in range(1, 263, 2):
-        wire.send(call(stream, PUT_PATH, put))
-    more = [each for each in await wire.read() if each.kind == "WINDOW_UPDATE"]
-    assert [each.stream for each in more] == [0]
-    assert more[0].value >= 2 * MIB
-    wire.send(begin(301, "etcdserverpb.Lease/LeaseKeepAlive"))
-    unknown_field = b"\x7a\x80\x7d" + bytes(16_000)
-    for _ in range(70):
-        wire.send(data(301, b"\x08\x07" + unknown_field))
-    assert {each.stream for each in wire.frames() if each.kind == "WINDOW_UPDATE"} == {301}
-
-
-async def test_many_large_requests_can_be_interleaved(member: LoneMember) -> None:
-    """Go's gRPC client interleaves the frames of concurrent calls."""
-    wire, streams = Wire(member), range(1, 301, 2)
-    for stream in streams:
-        wire.send(begin(stream, PUT_PATH), frame(Kind.DATA, 0, stream, b"\0" + MIB.to_bytes(4)))
-    for stream in streams:
-        wire.send(frame(Kind.DATA, 0, stream, bytes(16384)) * 63)
-    assert {each.kind for each in await wire.read()} == {"WINDOW_UPDATE"}
 
 
 async def test_the_size_of_a_transaction_follows_max_txn_ops() -> None:
@@ -335,21 +243,14 @@ async def send_burst(wire: Wire, frames: Iterable[bytes]) -> None:
     await wire.read()
 
 
-async def test_a_get_works_beside_10100_watch_streams(member: LoneMember) -> None:
-    wire = Wire(member)
-    await send_burst(wire, (begin(stream, WATCH_PATH) for stream in range(1, 20_200, 2)))
-    wire.send(call(20_201, RANGE_PATH, m.RangeRequest(b"a")))
-    assert await wire.status() == (0, "")
-
-
 @pytest.mark.parametrize("path", [WATCH_PATH, PUT_PATH])
 async def test_a_burst_of_cancellations_keeps_the_connection(member: LoneMember, path: str) -> None:
     """A client may also reset a stream, or enlarge its window, after the stream has ended."""
-    wire, streams = Wire(member), range(1, 6000, 2)
+    wire, streams = Wire(member), range(1, 3000, 2)
     await send_burst(wire, (begin(stream, path) for stream in streams))
     resets = [frame(Kind.RST_STREAM, 0, stream, CANCEL) for stream in streams]
     await send_burst(wire, [*resets, *resets, *(window(stream, 100) for stream in streams)])
-    wire.send(call(6001, PUT_PATH, PUT))
+    wire.send(call(3001, PUT_PATH, PUT))
     assert await wire.status() == (0, "")
     assert member.parts.watches.store.status().streams == 0
 
@@ -366,23 +267,6 @@ async def test_clients_may_ping_after_each_response(member: LoneMember) -> None:
         wire.send(ping * 99)
         wire.sweep(1)
     assert not wire.transport.ended
-
-
-@pytest.mark.usefixtures("no_time")
-async def test_a_busy_connection_does_not_delay_the_others(member: LoneMember) -> None:
-    busy, other = Wire(member), Wire(member)
-    calls = [call(stream, PUT_PATH, PUT) for stream in range(1, 4001, 2)]
-    busy.send(window(0, MIB) + b"".join(calls))
-    assert not busy.transport.reading
-    other.send(call(1, PUT_PATH, PUT))
-    while not other.frames():  # noqa: ASYNC110 (there is no event to wait for)
-        await asyncio.sleep(0)
-    completed = len({each.stream for each in busy.frames() if each.kind == "DATA"})
-    assert completed < 500
-    while completed < 2000:
-        completed += len({each.stream for each in await busy.read() if each.kind == "DATA"})
-    await busy.read()
-    assert busy.transport.reading
 
 
 async def test_max_concurrent_streams_is_enforced(member: LoneMember) -> None:

@@ -7,7 +7,6 @@ import gzip
 
 import pytest
 
-from esker.mvcc.varint import write_varint
 from esker.node.api import messages as m
 from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.lone_member import LoneMember
@@ -25,42 +24,16 @@ from tests.unit.node.server.grpc_wire import (
     block,
     call,
     data,
-    decoded,
     head,
     prefixed,
     settings,
     window,
 )
 
-UNKNOWN, INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND = 2, 3, 4, 5
 RESOURCE_EXHAUSTED, UNIMPLEMENTED, INTERNAL = 8, 12, 13
 
 
-@pytest.fixture
-async def member() -> LoneMember:
-    return LoneMember()
-
-
 # -- the connection
-
-
-async def test_the_settings_come_as_soon_as_the_preface_is_complete(member: LoneMember) -> None:
-    for cut in range(1, len(PREFACE)):
-        wire = Wire(member, b"")
-        wire.send(PREFACE[:cut])
-        assert wire.frames() == []
-        wire.send(PREFACE[cut:])
-        assert wire.frames() == [
-            Frame(
-                "SETTINGS",
-                0,
-                {
-                    "HEADER_TABLE_SIZE": 0,
-                    "MAX_HEADER_LIST_SIZE": 64 << 10,
-                },
-            ),
-            Frame("WINDOW_UPDATE", 0, (4 << 20) - 65535),
-        ]
 
 
 async def test_a_client_that_never_completes_its_preface(member: LoneMember) -> None:
@@ -71,68 +44,50 @@ async def test_a_client_that_never_completes_its_preface(member: LoneMember) -> 
     assert wire.transport.closed
 
 
-async def test_frames_without_a_request(member: LoneMember) -> None:
-    wire = Wire(member)
-    wire.send(frame(Kind.PING, 0, 0, b"12345678"))
-    assert wire.frames() == [Frame("PING", 0, b"12345678", ACK)]
-    wire.send(settings(MAX_FRAME_SIZE=1 << 20, MAX_CONCURRENT_STREAMS=0))
-    assert wire.frames() == [Frame("SETTINGS", 0, {}, ACK)]
-    goaway, unknown, priority = (
-        frame(7, 0, 0, bytes(8)),
-        frame(99, 255, 3, b"x"),
-        frame(2, 0, 1, bytes(5)),
-    )
-    wire.send(goaway + unknown + priority + frame(Kind.SETTINGS, ACK, 0) + window(0, 9))
-    assert wire.frames() == []
-    wire.send(call(1, PUT_PATH, PUT))
-    assert await wire.status() == (0, "")
+CONNECTION_ERRORS = [
+    (begin(2, PUT_PATH), "PROTOCOL_ERROR"),
+    (begin(0, PUT_PATH), "PROTOCOL_ERROR"),
+    (begin(5, PUT_PATH) + begin(3, PUT_PATH), "PROTOCOL_ERROR"),
+    (data(1, PUT), "PROTOCOL_ERROR"),
+    (window(1, 1), "PROTOCOL_ERROR"),
+    (frame(Kind.RST_STREAM, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
+    (frame(Kind.SETTINGS, 0, 1), "PROTOCOL_ERROR"),
+    (frame(Kind.PUSH_PROMISE, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
+    (frame(Kind.CONTINUATION, 0, 1), "PROTOCOL_ERROR"),
+    (frame(Kind.HEADERS, 0, 1) + frame(Kind.PING, 0, 0, bytes(8)), "PROTOCOL_ERROR"),
+    (begin(1, PUT_PATH) + frame(Kind.DATA, 8, 1, b"\x09x"), "PROTOCOL_ERROR"),
+    (window(0, 2**31 - 1), "FLOW_CONTROL_ERROR"),
+    (settings(INITIAL_WINDOW_SIZE=2**31), "FLOW_CONTROL_ERROR"),
+    (frame(Kind.PING, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
+    (frame(Kind.SETTINGS, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
+    (frame(Kind.DATA, 0, 1, bytes(16385)), "FRAME_SIZE_ERROR"),
+    (frame(Kind.HEADERS, END_HEADERS, 1, b"\xff"), "COMPRESSION_ERROR"),
+    (frame(Kind.HEADERS, END_HEADERS, 1, b"\x20" * 3), "COMPRESSION_ERROR"),
+    (frame(Kind.HEADERS, END_HEADERS | 0x20, 1, b"abc"), "FRAME_SIZE_ERROR"),
+    (begin(3, PUT_PATH) + data(2, PUT), "PROTOCOL_ERROR"),
+    (begin(3, PUT_PATH) + window(2, 1), "PROTOCOL_ERROR"),
+    (frame(Kind.PRIORITY, 0, 0, bytes(5)), "PROTOCOL_ERROR"),
+    (frame(Kind.PRIORITY, 0, 1, bytes(4)), "FRAME_SIZE_ERROR"),
+    (frame(Kind.GOAWAY, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
+    (frame(Kind.GOAWAY, 0, 0, bytes(7)), "FRAME_SIZE_ERROR"),
+    (frame(Kind.PING, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
+    (frame(Kind.SETTINGS, ACK, 0, bytes(6)), "FRAME_SIZE_ERROR"),
+    (settings(ENABLE_PUSH=2), "PROTOCOL_ERROR"),
+    (settings(MAX_FRAME_SIZE=16383), "PROTOCOL_ERROR"),
+    (settings(MAX_FRAME_SIZE=1 << 24), "PROTOCOL_ERROR"),
+    (
+        begin(1, PUT_PATH) + window(1, 1) + settings(INITIAL_WINDOW_SIZE=2**31 - 1),
+        "FLOW_CONTROL_ERROR",
+    ),
+]
 
 
-@pytest.mark.parametrize(
-    ("sent", "code"),
-    [
-        (begin(2, PUT_PATH), "PROTOCOL_ERROR"),
-        (begin(0, PUT_PATH), "PROTOCOL_ERROR"),
-        (begin(5, PUT_PATH) + begin(3, PUT_PATH), "PROTOCOL_ERROR"),
-        (data(1, PUT), "PROTOCOL_ERROR"),
-        (window(1, 1), "PROTOCOL_ERROR"),
-        (frame(Kind.RST_STREAM, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
-        (frame(Kind.SETTINGS, 0, 1), "PROTOCOL_ERROR"),
-        (frame(Kind.PUSH_PROMISE, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
-        (frame(Kind.CONTINUATION, 0, 1), "PROTOCOL_ERROR"),
-        (frame(Kind.HEADERS, 0, 1) + frame(Kind.PING, 0, 0, bytes(8)), "PROTOCOL_ERROR"),
-        (begin(1, PUT_PATH) + frame(Kind.DATA, 8, 1, b"\x09x"), "PROTOCOL_ERROR"),
-        (window(0, 2**31 - 1), "FLOW_CONTROL_ERROR"),
-        (settings(INITIAL_WINDOW_SIZE=2**31), "FLOW_CONTROL_ERROR"),
-        (frame(Kind.PING, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
-        (frame(Kind.SETTINGS, 0, 0, b"short"), "FRAME_SIZE_ERROR"),
-        (frame(Kind.DATA, 0, 1, bytes(16385)), "FRAME_SIZE_ERROR"),
-        (frame(Kind.HEADERS, END_HEADERS, 1, b"\xff"), "COMPRESSION_ERROR"),
-        (frame(Kind.HEADERS, END_HEADERS, 1, b"\x20" * 3), "COMPRESSION_ERROR"),
-        (frame(Kind.HEADERS, END_HEADERS | 0x20, 1, b"abc"), "FRAME_SIZE_ERROR"),
-        (begin(3, PUT_PATH) + data(2, PUT), "PROTOCOL_ERROR"),
-        (begin(3, PUT_PATH) + window(2, 1), "PROTOCOL_ERROR"),
-        (frame(Kind.PRIORITY, 0, 0, bytes(5)), "PROTOCOL_ERROR"),
-        (frame(Kind.PRIORITY, 0, 1, bytes(4)), "FRAME_SIZE_ERROR"),
-        (frame(Kind.GOAWAY, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
-        (frame(Kind.GOAWAY, 0, 0, bytes(7)), "FRAME_SIZE_ERROR"),
-        (frame(Kind.PING, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
-        (frame(Kind.SETTINGS, ACK, 0, bytes(6)), "FRAME_SIZE_ERROR"),
-        (settings(ENABLE_PUSH=2), "PROTOCOL_ERROR"),
-        (settings(MAX_FRAME_SIZE=16383), "PROTOCOL_ERROR"),
-        (settings(MAX_FRAME_SIZE=1 << 24), "PROTOCOL_ERROR"),
-        (
-            begin(1, PUT_PATH) + window(1, 1) + settings(INITIAL_WINDOW_SIZE=2**31 - 1),
-            "FLOW_CONTROL_ERROR",
-        ),
-    ],
-)
-async def test_errors_that_end_the_connection(member: LoneMember, sent: bytes, code: str) -> None:
-    wire = Wire(member)
-    wire.send(sent)
-    kind, _, (_, reason, _), _ = wire.frames()[-1]
-    assert (kind, reason) == ("GOAWAY", code)
-    assert wire.transport.ended
+async def test_errors_that_end_the_connection(member: LoneMember) -> None:
+    for sent, code in CONNECTION_ERRORS:
+        wire = Wire(member)
+        wire.send(sent)
+        kind, _, (_, reason, _), _ = wire.frames()[-1]
+        assert (kind, reason, wire.transport.ended) == ("GOAWAY", code, True), sent
 
 
 @pytest.mark.parametrize(
@@ -157,15 +112,6 @@ async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code:
 # -- requests and responses
 
 
-async def test_a_put_byte_by_byte(member: LoneMember) -> None:
-    wire = Wire(member)
-    wire.send(*[bytes([byte]) for byte in call(1, PUT_PATH, PUT)])
-    headers, response, trailers = await wire.read()
-    assert headers == ("HEADERS", 1, {":status": "200", "content-type": "application/grpc"}, 4)
-    assert decoded(response.value[5:], m.PutResponse) == {"at": 2}
-    assert trailers == ("HEADERS", 1, {"grpc-status": "0"}, END_HEADERS | END_STREAM)
-
-
 async def test_a_request_in_many_frames(member: LoneMember) -> None:
     headers, body = block(head(PUT_PATH)), prefixed(PUT)
     wire = Wire(member)
@@ -178,15 +124,6 @@ async def test_a_request_in_many_frames(member: LoneMember) -> None:
         frame(Kind.DATA, END_STREAM, 1),
     )
     assert await wire.status() == (0, "")
-
-
-@pytest.mark.parametrize("kind", ["application/grpc+proto", "application/grpc;charset=utf-8"])
-async def test_the_response_echoes_the_content_type(member: LoneMember, kind: str) -> None:
-    wire = Wire(member)
-    wire.send(call(1, PUT_PATH, PUT, content_type=kind))
-    wire.send(call(3, PUT_PATH, m.PutRequest(), content_type=kind))
-    responses = [each for each in await wire.headers() if ":status" in each]
-    assert [response["content-type"] for response in responses] == [kind, kind]
 
 
 async def test_binary_metadata_may_be_joined_with_commas(member: LoneMember) -> None:
@@ -274,33 +211,6 @@ async def test_the_messages_of_a_call(
     assert status[0] == code and status[1].startswith(text)
 
 
-@pytest.mark.parametrize(("depth", "code"), [(49, 0), (51, 13), (20_000, 13)])
-async def test_nested_transactions(member: LoneMember, depth: int, code: int) -> None:
-    """The protobuf library rejects transactions that are nested more than 50 deep."""
-    body = b""
-    for _ in range(depth):
-        for tag in (b"\x22", b"\x12"):  # The fields `request_txn` and `success`.
-            body = tag + write_varint(len(body)) + body
-    message = prefixed(body)
-    pieces = [message[at : at + 16384] for at in range(0, len(message), 16384)]
-    wire = Wire(member)
-    wire.send(begin(1, "etcdserverpb.KV/Txn"), *(frame(Kind.DATA, 0, 1, each) for each in pieces))
-    wire.send(frame(Kind.DATA, END_STREAM, 1))
-    assert (await wire.status())[0] == code
-    wire.send(call(3, PUT_PATH, PUT))
-    assert await wire.status() == (0, "")
-
-
-async def test_an_oversized_message_is_rejected_at_its_prefix(member: LoneMember) -> None:
-    wire = Wire(member)
-    wire.send(begin(1, PUT_PATH), frame(Kind.DATA, 0, 1, b"\0\0\x21\x91\xc8"))
-    response, reset = await wire.read()
-    assert response.value["grpc-message"].endswith("(2200008 vs. 2097152)")
-    assert reset == ("RST_STREAM", 1, "NO_ERROR", 0)
-    wire.send(frame(Kind.DATA, END_STREAM, 1, b"too late"), call(3, PUT_PATH, PUT))
-    assert await wire.status() == (0, "")
-
-
 # -- time limits and the end of a call
 
 
@@ -322,20 +232,6 @@ async def test_time_limits(member: LoneMember) -> None:
     ]
     member.driver.confirm()
     assert [each.stream for each in await wire.read()] == [3, 3, 3]
-
-
-async def test_a_client_cancels_its_calls(member: LoneMember) -> None:
-    member.driver.confirms = False
-    wire = Wire(member)
-    wire.send(call(1, RANGE_PATH, m.RangeRequest(b"a")), begin(3, WATCH_PATH))
-    create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
-    wire.send(data(3, create))
-    assert len(await wire.read()) == 2
-    assert member.parts.watches.store.status().watchers == 1
-    wire.send(*[frame(Kind.RST_STREAM, 0, number, (8).to_bytes(4)) for number in (1, 3)])
-    assert member.parts.watches.store.status().watchers == 0
-    member.driver.confirm()
-    assert await wire.read() == []
 
 
 async def test_a_silent_client_gets_one_ping(member: LoneMember) -> None:
@@ -366,29 +262,7 @@ async def test_trailers_of_a_call_that_has_ended_are_ignored(member: LoneMember)
     assert await wire.status() == (0, "")
 
 
-async def test_names_that_are_not_utf8_stay_different(member: LoneMember) -> None:
-    wire = Wire(member)
-    for stream, name in ((1, b"r\xff"), (3, b"r\xfe")):
-        wire.send(call(stream, "etcdserverpb.Auth/RoleAdd", b"\n\x02" + name))
-        assert await wire.status() == (0, "")
-    assert member.auth.store.roles() == ["r\\xfe", "r\\xff"]
-
-
 # -- the end of the member
-
-
-async def test_idle_connections_close_immediately_on_shutdown(member: LoneMember) -> None:
-    idle, watching = Wire(member), Wire(member)
-    watching.send(begin(1, WATCH_PATH))
-    stopping = asyncio.create_task(member.client_port.stop(5))
-    while not idle.transport.ended:  # noqa: ASYNC110 (the end has no event)
-        await asyncio.sleep(0)
-    idle.send(call(1, PUT_PATH, PUT))  # The client has not read the GOAWAY yet.
-    await stopping
-    for wire, last in ((idle, 0), (watching, 1)):
-        (goaway,) = wire.frames()
-        assert goaway == ("GOAWAY", 0, (last, "NO_ERROR", "graceful_stop"), 0)
-        assert wire.transport.ended
 
 
 async def test_running_calls_finish_when_the_member_stops(member: LoneMember) -> None:

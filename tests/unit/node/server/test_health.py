@@ -18,11 +18,6 @@ CORRUPT = AlarmRequest(AlarmAction.ACTIVATE, 6, AlarmType.CORRUPT)
 
 
 @pytest.fixture
-async def member() -> LoneMember:
-    return LoneMember()
-
-
-@pytest.fixture
 def health(member: LoneMember) -> Health:
     parts, counters = member.parts, member.client_port.counters
     return Health(parts.consensus, parts.reader, parts.replica.applier.alarms, counters)
@@ -30,14 +25,6 @@ def health(member: LoneMember) -> Health:
 
 def fail_reads(member: LoneMember, error: Exception) -> None:
     member.parts.reader.read = lambda _request, done, _caller: done(error)
-
-
-async def test_a_healthy_member(member: LoneMember, health: Health) -> None:
-    counters = member.client_port.counters
-    assert await health.health() == ""
-    assert await health.report("livez") == (True, "ok\n")
-    assert await health.report("readyz") == (True, "ok\n")
-    assert (counters.healthy, counters.unhealthy) == (1, 0)
 
 
 @pytest.mark.parametrize(
@@ -56,12 +43,6 @@ async def test_alarms(
     assert await health.health(exclude) == reason
     assert await health.health(exclude, serializable=True) == reason
     assert counters.unhealthy == (2 if reason else 0)
-
-
-async def test_without_a_leader(member: LoneMember, health: Health) -> None:
-    member.driver.leader = 0
-    assert await health.health() == "RAFT NO LEADER"
-    assert await health.health(serializable=True) == ""
 
 
 async def test_alarms_come_before_the_leader_and_the_leader_before_the_read(

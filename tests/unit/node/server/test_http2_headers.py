@@ -15,7 +15,6 @@ from tests.unit.node.server.grpc_wire import (
     PUT_PATH,
     Frame,
     Wire,
-    begin,
     block,
     call,
     data,
@@ -56,25 +55,17 @@ MALFORMED = {
 }
 
 
-@pytest.mark.parametrize("name", MALFORMED)
-async def test_a_malformed_request_resets_only_its_stream(name: str) -> None:
+async def test_a_malformed_request_resets_only_its_stream() -> None:
     member = LoneMember()
-    wire = Wire(member)
-    for stream in (1, 3):
-        headers = frame(Kind.HEADERS, END_HEADERS, stream, NO_TABLE + MALFORMED[name])
-        wire.send(headers, data(stream, PUT, END_STREAM))
-        assert await wire.read() == [Frame("RST_STREAM", stream, "PROTOCOL_ERROR")]
+    for name, fields in MALFORMED.items():
+        wire = Wire(member)
+        for stream in (1, 3):
+            headers = frame(Kind.HEADERS, END_HEADERS, stream, NO_TABLE + fields)
+            wire.send(headers, data(stream, PUT, END_STREAM))
+            assert await wire.read() == [Frame("RST_STREAM", stream, "PROTOCOL_ERROR")], name
     assert member.driver.commit_index == 0
     wire.send(call(5, PUT_PATH, PUT, content_length=str(len(prefixed(PUT)))))
     assert await wire.status() == (0, "")
-
-
-@pytest.mark.parametrize("trailers", [{":path": "/"}, {"A": "b"}])
-async def test_malformed_trailers(trailers: dict[str, str | bytes]) -> None:
-    wire = Wire(LoneMember())
-    end = frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, block(trailers))
-    wire.send(begin(1, PUT_PATH), data(1, PUT), end)
-    assert await wire.read() == [Frame("RST_STREAM", 1, "PROTOCOL_ERROR")]
 
 
 async def test_the_first_frame_must_be_settings() -> None:

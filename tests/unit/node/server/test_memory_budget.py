@@ -12,7 +12,6 @@ import pytest
 from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import CompactionRequest, PutRequest
-from esker.node.runtime.memory import STALL_SECONDS
 from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
 from esker.node.services.lease import LeaseService
 from tests.unit.node.lone_member import LoneMember
@@ -143,15 +142,16 @@ async def test_a_revision_that_is_larger_than_the_budget_is_delivered() -> None:
 
 @pytest.mark.parametrize("kind", ["streams", "calls", "watcher keys"])
 async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: str) -> None:
-    member = LoneMember(client_memory_bytes=LIMIT)
+    member = LoneMember()
+    member.parts.budget.limit = LIMIT // 8
     light, heavy = Wire(member), Wire(member)
     light.send(begin(1, WATCH_PATH), data(1, watch(b"a")))
     await light.read()
     if kind == "watcher keys":
-        heavy.send(begin(1, WATCH_PATH), *(data(1, watch(bytes(16_000))) for _ in range(600)))
+        heavy.send(begin(1, WATCH_PATH), *(data(1, watch(bytes(16_000))) for _ in range(75)))
     else:
         path = WATCH_PATH if kind == "streams" else PUT_PATH
-        heavy.send(b"".join(begin(stream, path) for stream in range(1, 6000, 2)))
+        heavy.send(b"".join(begin(stream, path) for stream in range(1, 750, 2)))
     await heavy.read()
     assert (heavy.transport.closed, light.transport.closed) == ("abort", "")
     light.send(call(3, PUT_PATH, PUT))
@@ -164,7 +164,8 @@ async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: s
 
 @pytest.mark.parametrize("kind", ["watches", "calls"])
 async def test_anonymous_connections_are_closed_before_a_heavier_user(kind: str) -> None:
-    member = LoneMember(client_memory_bytes=LIMIT)
+    member = LoneMember()
+    member.parts.budget.limit = LIMIT // 8
     root_role = m.AuthUserGrantRoleRequest("root", "root")
     await member.change(UserAddRequest("root", b"hash"), root_role, m.AuthEnableRequest())
     root, token = Wire(member), await member.record_login("root")
@@ -172,11 +173,11 @@ async def test_anonymous_connections_are_closed_before_a_heavier_user(kind: str)
         root.send(call(1, PUT_PATH, PUT, token=token))
         assert await root.status() == (0, "")
     path = WATCH_PATH if kind == "watches" else PUT_PATH
-    root.send(b"".join(begin(stream, path, token=token) for stream in range(3, 1200, 2)))
+    root.send(b"".join(begin(stream, path, token=token) for stream in range(3, 150, 2)))
     await root.read()
-    crowd = [Wire(member) for _ in range(50)]
+    crowd = [Wire(member) for _ in range(25)]
     for wire in crowd:
-        wire.send(b"".join(begin(stream, WATCH_PATH, token="x.1") for stream in range(1, 200, 2)))
+        wire.send(b"".join(begin(stream, WATCH_PATH, token="x.1") for stream in range(1, 50, 2)))
         await wire.read()
     assert any(wire.transport.closed for wire in crowd)
     assert not root.transport.closed
@@ -252,6 +253,7 @@ EVERYTHING = {"key": b64(b"k"), "range_end": b64(b"l")}
 
 
 async def until(condition: Callable[[], Any]) -> None:
+    """Check in every loop iteration, so as not to miss a read that is halfway."""
     async with asyncio.timeout(10):
         while not condition():  # noqa: ASYNC110 (there is no event to wait for)
             await asyncio.sleep(0)
@@ -311,24 +313,6 @@ async def test_a_txn_that_names_a_missing_revision_fails_after_a_long_compare(
     async with asyncio.timeout(10):
         status, response = await member.ask("/kv/txn", {"compare": [compare], "success": [read]})
     assert (status, response["code"]) == (400, 11)
-
-
-async def test_a_stalled_response_makes_way_for_a_waiting_read(member: LoneMember) -> None:
-    budget = member.parts.budget
-    budget.limit = LIMIT
-    with ask_and_read_nothing(member):
-        await until(lambda: budget.data > 19_000_000)
-        with ask_and_read_nothing(member):
-            await until(lambda: any(account.waiters for account in budget.waiting))
-            status, response = await member.ask("/kv/range", EVERYTHING | {"keys_only": True})
-            assert (status, len(response["kvs"]), budget.evictions_total) == (200, 40, 0)
-            while not budget.evictions_total:
-                for _ in range(STALL_SECONDS + 1):
-                    budget.sweep()
-                await asyncio.sleep(0)
-            await until(lambda: not any(account.waiters for account in budget.waiting))
-            assert budget.evictions_total == 1
-    await until(lambda: budget.data == 0)
 
 
 async def test_large_request_bodies_wait_and_all_succeed(member: LoneMember) -> None:

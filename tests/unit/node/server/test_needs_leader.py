@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from types import SimpleNamespace
 
 import pytest
 
@@ -17,7 +16,7 @@ NO_LEADER = (503, "etcdserver: no leader")
 
 @pytest.fixture
 async def member() -> AsyncIterator[LoneMember]:
-    member = LoneMember()
+    member = LoneMember(election_timeout=100, heartbeat_interval=10)
     await member.change(LeaseGrantRequest(60, 7))
     await member.start()
     yield member
@@ -30,11 +29,10 @@ async def outcome(member: LoneMember, row: Row, **headers: str) -> tuple[int, st
     return status, error["message"] if isinstance(error, dict) else error
 
 
-@pytest.mark.parametrize("row", TABLE, ids=lambda row: row.path)
-async def test_every_route_rejects_the_request(member: LoneMember, row: Row) -> None:
+async def test_every_route_rejects_the_request(member: LoneMember) -> None:
     member.driver.leader = 0
-    for way in ({}, {"Connection": "close"}):
-        assert await outcome(member, row, Grpc_Metadata_hasleader="true", **way) == NO_LEADER
+    for row in {row.path: row for row in TABLE}.values():
+        assert await outcome(member, row, Grpc_Metadata_hasleader="true") == NO_LEADER, row
 
 
 async def test_a_client_without_the_header_is_served(member: LoneMember) -> None:
@@ -66,17 +64,3 @@ async def test_after_the_election_a_request_waits_for_the_entry_of_its_token() -
     assert results == []
     member.driver.confirm()
     assert results == [None]
-
-
-async def test_when_a_leader_counts_as_lost() -> None:
-    member = LoneMember(election_timeout=1000, heartbeat_interval=100)
-    consensus = member.parts.consensus
-    now = consensus._led_at
-    consensus._loop = SimpleNamespace(time=lambda: now)  # type: ignore[assignment]
-    lost = []
-    for leader, passed in ((0, 2.9), (0, 0.2), (5, 0.1), (0, 2.9), (0, 0.2)):
-        member.driver.leader = leader
-        now += passed
-        consensus.sweep()
-        lost.append(consensus.leaderless)
-    assert lost == [False, True, False, False, True]

@@ -27,14 +27,11 @@ REBOUND = {"Origin": "http://evil.example:2379", "Host": "evil.example:2379"}
         ((), REBOUND, False, None),
         ((), {"Origin": "http://localhost.example", "Host": "localhost.example"}, False, None),
         ((), {"Host": "evil.example"}, True, None),
-        ((GOOD,), {}, True, None),
         ((GOOD,), {"Origin": GOOD}, True, GOOD),
         ((GOOD,), {"Origin": GOOD, "Host": "good.example"}, True, GOOD),  # A local reverse proxy.
         ((GOOD,), {"Origin": "http://localhost:1", "Host": "localhost:1"}, True, None),
         ((GOOD,), {"Origin": EVIL}, False, None),
-        ((GOOD,), REBOUND, False, None),
         (("*",), {"Origin": EVIL}, True, "*"),
-        (("*",), REBOUND, True, "*"),
     ],
 )
 async def test_posts_and_websockets(

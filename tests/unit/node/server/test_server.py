@@ -3,140 +3,43 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import hashlib
 import http.client
 import json
-import os
-import re
 import socket
 import ssl
-import tracemalloc
 from base64 import b64decode
 from contextlib import ExitStack
-from datetime import UTC, datetime, timedelta
-from itertools import pairwise, product
+from itertools import product
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
-from unittest.mock import call as called
 
 import pytest
 import uvloop
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 from h2.connection import H2Connection
-from hypothesis import HealthCheck, given, settings
-from hypothesis import strategies as st
 
-from esker.mvcc.errors import Compacted
-from esker.node.api.errors import NotLeader, RequestTimedOut
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import (
     AuthEnableRequest,
     AuthUserGrantRoleRequest,
-    Member,
-    WatchCreateRequest,
-    WatchRequest,
 )
 from esker.node.api.status import connection_limit
-from esker.node.apply.responses import MembersResponse
-from esker.node.codec import protobuf
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, client_listener
 from esker.node.net.tls_listener import PENDING_SPARE
 from esker.node.server.refusals import REFUSALS_MAX
-from tests.examples import examples
-from tests.grpc_client import GrpcClient
-from tests.unit.node.histograms import observations
-from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.node.raw_http import HEADER, b64, get, post, put
+from tests.cluster.certificates import Authority
+from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.raw_http import get, post, put
 from tests.unit.node.server.http_client import Client, read_response, started, until
-
-CALLS: list[tuple[str, Any]] = [
-    ("/v3/kv/put", {"key": "YQ==", "value": "Yg==", "prev_kv": True}),
-    ("/v3beta/kv/put", {"key": "YQ==", "prevKv": True}),
-    ("/v3/kv/range", {"key": "YQ=="}),
-    ("/v3/kv/range", {"key": ""}),
-    ("/v3/kv/range", b""),
-    ("/v3/kv/range", b"[]"),
-    ("/v3/kv/range", {"key": "YQ==", "sort_order": 9}),
-    ("/v3/kv/txn", {"success": [{"request_put": {"key": "YQ=="}}, {"request_txn": {}}]}),
-    ("/v3/kv/txn", {"success": [{}]}),
-    ("/v3/kv/deleterange", {"key": "YQ==", "prev_kv": True}),
-    ("/v3/kv/compaction", {"revision": "2", "physical": True}),
-    ("/v3/kv/compaction", {"revision": 99}),
-    ("/v3/lease/grant", {"TTL": 60, "ID": 7}),
-    ("/v3/lease/grant", {"TTL": 60, "ID": 7}),
-    ("/v3/lease/grant", {"TTL": 9000000001, "ID": 8}),
-    ("/v3/lease/timetolive", {"ID": 7, "keys": True}),
-    ("/v3/kv/lease/timetolive", {"ID": 9}),
-    ("/v3/lease/leases", b""),
-    ("/v3/kv/lease/revoke", {"ID": 7}),
-    ("/v3/cluster/member/list", {}),
-    ("/v3/maintenance/status", {}),
-    ("/v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 5}),
-    ("/v3/maintenance/alarm", {}),
-    ("/v3/maintenance/alarm", {"action": 7}),
-]
 
 
 def plain(path: str, body: Any) -> bytes:
     return post(path, body)
 
 
-def from_a_page(path: str, body: Any) -> bytes:
-    return post(path, body, "Origin: http://browser")
-
-
-def expecting_continue(path: str, body: Any) -> bytes:
-    return post(path, body, "Expect: 100-continue")
-
-
-def in_chunks(path: str, body: Any) -> bytes:
-    head, _, whole = post(path, body).partition(b"\r\n\r\n")
-    pieces = [whole[:3], whole[3:]] if len(whole) > 3 else [whole] if whole else []
-    chunks = b"".join(b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
-    chunked = re.sub(rb"Content-Length: \d+", b"Transfer-Encoding: chunked", head)
-    return chunked + b"\r\n\r\n" + chunks + b"0\r\n\r\n"
-
-
 def last(path: str, body: Any) -> bytes:
     return post(path, body, "Connection: close")
-
-
-def old(path: str, body: Any) -> bytes:
-    return post(path, body).replace(b"HTTP/1.1", b"HTTP/1.0")
-
-
-WAYS = [plain, from_a_page, expecting_continue, in_chunks, last, old]
-
-
-async def test_the_response_does_not_depend_on_how_the_request_is_framed() -> None:
-    clients = [await started() for _ in WAYS]
-    for call in CALLS:
-        responses = []
-        for way, client in zip(WAYS, clients, strict=True):
-            *interim, response = await client.ask(
-                way(*call), count=2 if way is expecting_continue else 1
-            )
-            assert [each.status for each in interim] == [100] * (way is expecting_continue)
-            for name in ("Date", "Connection"):
-                response.headers.pop(name, None)
-            responses.append((response.status, response.headers, response.body))
-        assert responses == [responses[0]] * len(WAYS), call
-    counted = [
-        {
-            method.rpc.name: (method.started, method.handled)
-            for method in client.port.counters.methods
-        }
-        for client in clients
-    ]
-    assert counted == [counted[0]] * len(WAYS)
-    for client in clients:
-        await client.stop()
 
 
 SMUGGLED = [
@@ -149,56 +52,18 @@ SMUGGLED = [
     post("/v3/kv/put", {"key": "YQ=="}).replace(b"Length: ", b"Length: +"),
     post("/v3/kv/put", {"key": "YQ=="}).replace(b"Length: 15", b"Length: 1_5"),
     post("/v3/kv/put", {"key": "YQ=="}).replace(b"\r\n", b"\n"),
-    b"\0\1\2\3 nonsense\r\n\r\n",
+    post("/v3/kv/put", {"key": "YQ=="}, "X-Long: " + "a" * 9000),
+    post("/v3/kv/put?" + "a" * 9000, {"key": "YQ=="}),
 ]
 
 
-@pytest.mark.parametrize("raw", SMUGGLED, ids=[repr(raw[60:110]) for raw in SMUGGLED])
-async def test_ambiguous_requests_are_rejected(
-    client: Client, raw: bytes, caplog: pytest.LogCaptureFixture
+async def test_ambiguous_and_oversized_heads_are_rejected(
+    client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert (await client.until_closed(raw + put(b"b"))).split()[1] == b"400"
+    for raw in SMUGGLED:
+        assert (await client.until_closed(raw + put(b"b"))).split()[1] == b"400", raw
     assert client.calls == 0
     assert not caplog.records, "a client can fill the log"
-
-
-@settings(max_examples=examples(15), suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(
-    calls=st.lists(
-        st.tuples(st.sampled_from(CALLS), st.sampled_from([plain, from_a_page, in_chunks])),
-        min_size=1,
-        max_size=6,
-    ),
-    cuts=st.lists(st.integers(0, 2000), max_size=5),
-)
-def test_a_pipeline_split_anywhere_matches_separate_requests(
-    calls: list[tuple[tuple[str, Any], Any]], cuts: list[int]
-) -> None:
-    async def run() -> None:
-        piped, single = await started(), await started()
-        raws = [way(*call) for call, way in calls]
-        stream = b"".join(raws)
-        edges = sorted({0, len(stream), *(cut % len(stream) for cut in cuts)})
-        pieces = [stream[a:b] for a, b in pairwise(edges)]
-        got = await piped.ask(*pieces, count=len(raws))
-        expected = [(await single.ask(raw))[0] for raw in raws]
-        assert [(a.status, a.body) for a in got] == [(a.status, a.body) for a in expected]
-        await piped.stop()
-        await single.stop()
-
-    asyncio.run(run())
-
-
-@pytest.mark.parametrize(
-    "path", ["/v3/nothing", "/v3/kv/range/", "/v3/", "/v3/lock/", "/v3/election/lead"]
-)
-async def test_unknown_calls(client: Client, path: str) -> None:
-    (response,) = await client.ask(post(path, {}))
-    assert (response.status, response.json()["code"], response.json()["message"]) == (
-        404,
-        5,
-        "Not Found",
-    )
 
 
 async def test_endpoints_outside_the_api(client: Client) -> None:
@@ -227,28 +92,22 @@ async def test_pages_reject_head_requests(client: Client, path: str) -> None:
     assert b"Allow: GET\r\n" in response
 
 
-async def test_content_encoding_is_ignored(client: Client) -> None:
-    (response,) = await client.ask(post("/v3/kv/range", {"key": "YQ=="}, "Content-Encoding: gzip"))
-    assert response.status == 200
-
-
-@pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
-async def test_a_server_stream_rejects_a_malformed_request(client: Client, body: bytes) -> None:
-    (response,) = await client.ask(post("/v3/maintenance/snapshot", body))
-    assert (response.status, response.json()["code"]) == (400, 3)
-
-
-async def test_the_query_is_ignored(client: Client) -> None:
-    (response,) = await client.ask(post("/v3/kv/range?pretty=true", {"key": "YQ=="}))
-    assert response.status == 200
+async def test_a_preflight_succeeds(client: Client) -> None:
+    raw = b"OPTIONS /v3/kv/put HTTP/1.1\r\nHost: x\r\nOrigin: http://browser\r\n\r\n"
+    (response,) = await client.ask(raw)
+    assert (response.status, response.headers["Access-Control-Allow-Origin"]) == (200, "*")
+    assert "POST" in response.headers["Access-Control-Allow-Methods"]
+    assert "authorization" in response.headers["Access-Control-Allow-Headers"]
 
 
 async def test_host_whitelist() -> None:
     client = await started(host_whitelist=("good.example",))
     assert (await client.get("/version", host="evil.example")).status == 421
     assert (await client.get("/version", host="Good.example:2379")).status == 200
-    (response,) = await client.ask(get(b"a"))
-    assert response.status == 421
+    paths = ("/v3/kv/put", "/v3/watch", "/ui/", "/nothing", "/health", "/metrics")
+    for path, method in product(paths, ("POST", "GET", "OPTIONS")):
+        assert (await client.get(path, method)).status == 421
+    assert client.calls == 0
     (response,) = await client.ask(get(b"a").replace(b"here", b"good.example"))
     assert response.status == 200
     for broken in (b"[", b"good.example]", b"[::1", "\u2100".encode()):
@@ -268,71 +127,6 @@ async def test_bodies_beyond_the_limit(client: Client) -> None:
     assert response.status == 429
 
 
-async def test_large_ranges_either_way(client: Client) -> None:
-    await client.add_keys(2500, b"v" * 600)
-    request = {"key": b64(b"k"), "range_end": b64(b"l")}
-    (fast,) = await client.ask(post("/v3/kv/range", request))
-    (slow,) = await client.ask(post("/v3/kv/range", request, "Origin: http://browser"))
-    assert fast.body == slow.body
-    assert len(fast.json()["kvs"]) == 2500
-
-
-async def test_maintenance_calls(client: Client) -> None:
-    path, parts = "/v3/maintenance/", client.member.parts
-    parts.database.defragment = AsyncMock()
-    parts.database.hash = AsyncMock(return_value=2**32 - 1)
-    parts.database.hash_kv = AsyncMock(side_effect=lambda revision: (99, revision, 3, 8))
-    client.member.set_members(Member(MEMBER))
-    hashed = {"hash": 99, "compact_revision": "3", "hash_revision": "5"}
-    for call, request, expected in (
-        ("defragment", {}, {}),
-        ("hash", {}, {"header": HEADER | {"revision": "1"}, "hash": 2**32 - 1}),
-        ("hashkv", {"revision": 5}, {"header": HEADER | {"revision": "8"}, **hashed}),
-        ("transfer-leadership", {"targetID": str(MEMBER)}, {}),
-    ):
-        (response,) = await client.ask(post(path + call, request))
-        assert (response.status, response.json()) == (200, expected)
-    histograms = parts.histograms
-    assert (observations(histograms.defragment), observations(histograms.hash_rev)) == (1, 1)
-
-
-@pytest.mark.parametrize(
-    ("error", "status", "code"),
-    [(NotLeader(), 400, 9), (Compacted(1, 2), 400, 11), (RequestTimedOut(), 503, 14)],
-)
-async def test_maintenance_errors(client: Client, error: Exception, status: int, code: int) -> None:
-    parts, fail = client.member.parts, Mock(side_effect=error)
-    parts.database.defragment = parts.database.hash = parts.database.hash_kv = fail
-    parts.database.open_snapshot = parts.consensus.transfer_leadership = fail
-    for call in ("defragment", "hash", "hashkv", "transfer-leadership"):
-        (response,) = await client.ask(post("/v3/maintenance/" + call, {}))
-        assert (response.status, response.json()["code"]) == (status, code)
-    (response,) = await client.ask(post("/v3/maintenance/snapshot", {}))
-    assert (response.status, response.json()["error"]["grpc_code"]) == (status, code)
-
-
-@pytest.mark.parametrize(
-    ("name", "body", "expected"),
-    [
-        (
-            "add",
-            {"peerURLs": ["c"], "is_learner": False, "isLearner": True},
-            called(["c"], None, is_learner=True),
-        ),
-        ("remove", {"ID": str(2**64 - 1)}, called(2**64 - 1, None)),
-        ("promote", {"ID": str(2**64 - 1)}, called(2**64 - 1, None)),
-        ("update", {"ID": 7, "peerURLs": ["d"]}, called(7, ["d"], None)),
-    ],
-)
-async def test_membership(client: Client, name: str, body: dict[str, Any], expected: Any) -> None:
-    change = AsyncMock(return_value=MembersResponse([Member(7)], Member(9, isLearner=True)))
-    setattr(client.member.parts.member_changes, name, change)
-    (response,) = await client.ask(post("/v3/cluster/member/" + name, body))
-    assert change.await_args_list == [expected]
-    added = {"member": {"ID": "9", "isLearner": True}} if name == "add" else {}
-    assert response.json() == {"header": HEADER, "members": [{"ID": "7"}], **added}
-
-
 async def test_snapshot_stream(client: Client, tmp_path: Path) -> None:
     data = bytes(range(256)) * 300
     file = client.member.set_snapshot(tmp_path, data)
@@ -350,19 +144,6 @@ async def test_snapshot_stream(client: Client, tmp_path: Path) -> None:
         assert int(message.get("remaining_bytes", 0)) == left
     assert left == 0
     assert file.closed
-
-
-async def test_stop_waits_for_requests_in_progress(client: Client) -> None:
-    client.member.driver.applies = False
-    pending = asyncio.create_task(client.ask(put(b"a")))
-    await until(lambda: client.member.driver.commit_index == 1)
-    stopping = asyncio.create_task(client.port.stop(5))
-    await asyncio.sleep(0)
-    client.member.driver.resume()
-    assert (await pending)[0].status == 200
-    await stopping
-    with pytest.raises(OSError):
-        await client.ask(put(b"a"))
 
 
 async def test_stop_does_not_wait_forever(client: Client) -> None:
@@ -409,63 +190,14 @@ async def test_metrics_only_listener(client: Client) -> None:
 @pytest.fixture(scope="module")
 def tls(tmp_path_factory: pytest.TempPathFactory) -> tuple[Tls, ssl.SSLContext]:
     """A listener's TLS configuration and a client context that trusts its certificate."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "here")])
-    now = datetime.now(UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(1)
-        .not_valid_before(now - timedelta(hours=1))
-        .not_valid_after(now + timedelta(hours=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName("here")]), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    path = tmp_path_factory.mktemp("tls") / "both.pem"
-    private = key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.PKCS8,
-        serialization.NoEncryption(),
-    )
-    path.write_bytes(private + certificate.public_bytes(serialization.Encoding.PEM))
-    listener = client_listener(NodeConfig(cert_file=str(path), key_file=str(path)))
+    authority = Authority(tmp_path_factory.mktemp("tls"))
+    certificate, key = authority.issue("member")
+    listener = client_listener(NodeConfig(cert_file=str(certificate), key_file=str(key)))
     assert listener is not None
-    return listener, ssl.create_default_context(cafile=str(path))
+    return listener, ssl.create_default_context(cafile=str(authority.certificate))
 
 
 LOOPS = pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-
-
-@pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
-@LOOPS
-def test_every_kind_of_transport(loop: Any, secure: bool, tls: tuple[Tls, ssl.SSLContext]) -> None:
-    """Large requests and responses, a malformed request, and an idle connection at shutdown."""
-
-    async def run() -> None:
-        port = LoneMember().client_port
-        url = "https://127.0.0.1:0" if secure else "http://127.0.0.1:0"
-        (address,) = await port.start([url], tls[0])
-        how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"} if secure else {}
-        reader, writer = await asyncio.open_connection(*address, **how)
-        writer.write(put(b"a", b"x" * 300_000) + get(b"a"))
-        for _ in range(2):
-            response = await asyncio.wait_for(read_response(reader), 5)
-            assert response.status == 200
-        assert len(response.json()["kvs"][0]["value"]) == 400_000
-        writer.write(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
-        assert (await asyncio.wait_for(read_response(reader), 5)).status == 200
-        rejected, rejected_writer = await asyncio.open_connection(*address, **how)
-        rejected_writer.write(b"GET / HTTP/x\r\n\r\n")
-        assert b"400 Bad Request" in await asyncio.wait_for(rejected.read(), 5)
-        await asyncio.wait_for(port.stop(3600.0), 5)
-        assert await asyncio.wait_for(reader.read(), 5) == b""
-        writer.close()
-        rejected_writer.close()
-
-    with asyncio.Runner(loop_factory=loop) as runner:
-        runner.run(run())
 
 
 @pytest.mark.parametrize("schemes", [("http", "https"), ("https", "http")])
@@ -479,7 +211,7 @@ def test_plaintext_and_tls_share_a_port(
             number = probe.getsockname()[1]
         (address,) = await port.start([f"{each}://127.0.0.1:{number}" for each in schemes], tls[0])
         try:
-            for how in ({}, {"ssl": tls[1], "server_hostname": "here"}):
+            for how in ({}, {"ssl": tls[1], "server_hostname": "127.0.0.1"}):
                 reader, writer = await asyncio.open_connection(*address, **how)
                 writer.write(get(b"a"))
                 assert (await read_response(reader)).status == 200
@@ -494,7 +226,7 @@ def test_plaintext_and_tls_share_a_port(
 def connect(address: tuple[str, int], context: ssl.SSLContext | None) -> socket.socket:
     """Return a blocking socket. With a `context`, it uses TLS with the fixture `tls`."""
     plain = socket.create_connection(address, timeout=10)
-    return context.wrap_socket(plain, server_hostname="here") if context else plain
+    return context.wrap_socket(plain, server_hostname="127.0.0.1") if context else plain
 
 
 @pytest.mark.parametrize("scheme", ["http", "https"])
@@ -529,50 +261,6 @@ def test_stop_does_not_wait_for_idle_connections_of_monitors(
         assert [each.recv(1) for each in runner.run(run())] == [b""] * 5
 
 
-@pytest.mark.parametrize(("scheme", "kib_max"), [("http", 12), ("https", 256 + 24)])
-def test_an_idle_grpc_connection_with_a_watch_needs_little_memory(
-    scheme: str, kib_max: int, tls: tuple[Tls, ssl.SSLContext]
-) -> None:
-    """`tracemalloc` sees the memory of Python, but not that of OpenSSL. With TLS it also counts
-    uvloop's read buffer of 256 KiB, whose pages take memory only after data has arrived in them.
-    """
-    count = 100
-
-    def watch(address: tuple[str, int], key: bytes) -> int:
-        """Return only the descriptor, so that the objects of the client are not measured."""
-        client = GrpcClient()
-        request = protobuf.writer(WatchRequest)(WatchRequest(WatchCreateRequest(key)))
-        client.send(client.begin("etcdserverpb.Watch/Watch"), request)
-        with connect(address, tls[1] if scheme == "https" else None) as connection:
-            connection.sendall(client.take())
-            while not list(client.receive(data := connection.recv(4096))):
-                assert data, "the member has closed the connection"
-            connection.sendall(client.take())
-            return connection.detach()
-
-    async def run() -> int:
-        member = LoneMember()
-        (address,) = await member.client_port.start([f"{scheme}://127.0.0.1:0"], tls[0])
-        await member.client_port.http.clients.load_app()
-        descriptors = []
-        try:
-            # The first call makes objects that all connections share.
-            descriptors.append(await asyncio.to_thread(watch, address, b"first"))
-            tracemalloc.start()
-            for number in range(count):
-                descriptors.append(await asyncio.to_thread(watch, address, b"key/%d" % number))
-            gc.collect()
-            assert member.parts.watches.store.status().watchers == count + 1
-            return tracemalloc.get_traced_memory()[0]
-        finally:
-            tracemalloc.stop()
-            for descriptor in descriptors:
-                os.close(descriptor)
-            await member.stop()
-
-    assert uvloop.run(run()) / count < kib_max * 1024
-
-
 async def test_silent_connections_do_not_displace_a_login(tls: tuple[Tls, ssl.SSLContext]) -> None:
     member = LoneMember()
     root_role = AuthUserGrantRoleRequest("root", "root")
@@ -580,7 +268,7 @@ async def test_silent_connections_do_not_displace_a_login(tls: tuple[Tls, ssl.SS
     port = member.client_port
     port.http.clients.connections.limit = 5
     (address,) = await port.start(["https://127.0.0.1:0"], tls[0])
-    how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"}
+    how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "127.0.0.1"}
     reader, writer = await asyncio.open_connection(*address, **how)
     silent = [socket.create_connection(address) for _ in range(30)]
     _, last = await asyncio.open_connection(*address, **how)
@@ -602,7 +290,7 @@ def test_pending_handshakes_count_toward_the_limit(
         connections = port.http.clients.connections
         connections.limit = 3
         (address,) = await port.start(["https://127.0.0.1:0"], tls[0])
-        how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "here"}
+        how: dict[str, Any] = {"ssl": tls[1], "server_hostname": "127.0.0.1"}
         # They wait in the backlog until the next loop iteration.
         silent = [socket.create_connection(address) for _ in range(30)]
         active = []

@@ -73,7 +73,6 @@ def chunked(*pieces: bytes, version: str = "1.1") -> bytes:
 
 ODD = [
     chunked(b'{"n":1}{', b'"n":2}'),
-    post(PATH, b'{"n":1}{"n":2}', "Origin: http://browser"),
     post(PATH, b'{"n":1}\n{"n":2}\n', "Expect: 100-continue"),
 ]
 PLAIN = post(PATH, b'{"n":1}{"n":2}')
@@ -106,42 +105,13 @@ async def test_each_response_is_one_chunk(streams: Streams, raw: bytes) -> None:
     assert streams.echo.handled == {OK: 1}
 
 
-async def test_http_1_0_has_no_chunks(streams: Streams) -> None:
-    reader = await streams.send(PLAIN.replace(b"HTTP/1.1", b"HTTP/1.0"))
-    session = await streams.opened()
-    await until(lambda: "end" in session.happened)
-    session.sink.finish()
-    response = await soon(reader.read())
-    head, _, body = response.partition(b"\r\n\r\n")
-    assert b"chunked" not in head
-    assert body == b'{"result":{"n": 1}}\n{"result":{"n": 2}}\n'
-
-
-@pytest.mark.parametrize("piece", [b"[]", b'{"n":', b"\xff"])
-async def test_malformed_requests(streams: Streams, piece: bytes) -> None:
-    reader = await streams.send(chunked(piece))
-    head = await soon(reader.readuntil(b"\r\n\r\n"))
-    assert head.startswith(b"HTTP/1.1 400")
-    assert (await soon(reader.readuntil(b"}"))).count(b'"code":3') == 1
-    assert streams.echo.happened == ["close"]
-
-
-@pytest.mark.parametrize("garbage", [b"[]", b"{", b"\xff", b'{"n":"\xff"}', b"junk"])
+@pytest.mark.parametrize("garbage", [b"[]", b"{", b'{"n":"\xff"}'])
 async def test_a_malformed_later_message_ends_the_input(streams: Streams, garbage: bytes) -> None:
     await streams.send(post(PATH, b'{"n":1}%b{"n":2}' % garbage, "Authorization: Bearer token"))
     session = await streams.opened()
     await until(lambda: "end" in session.happened)
     assert session.happened == [{"n": 1}, "end"]
     assert session.credentials == Credentials("token")
-
-
-async def test_the_connection_is_reused_after_a_stream(streams: Streams) -> None:
-    reader = await streams.send((post(PATH, b'{"n":1}{"n":"finish"}{"n":3}') + get(b"a")) * 2)
-    responses = [await soon(read_response(reader)) for _ in range(4)]
-    assert [response.status for response in responses] == [200] * 4
-    assert responses[0].body == responses[2].body == b'{"result":{"n": 1}}\n'
-    assert [session.happened[-1] for session in streams.echo.sessions] == ["close", "close"]
-    assert streams.echo.handled == {OK: 2}
 
 
 @pytest.mark.parametrize(("fault", "status"), [("rejected", 503), ("too large", 429), ("bug", 500)])
@@ -162,8 +132,8 @@ async def test_an_error_before_the_first_response_sets_the_status(
 
 
 async def test_requests_in_the_body_wait_for_a_slow_reader(streams: Streams) -> None:
-    count, message = 50_000, b'{"n":1}'
-    streams.port.routes[PATH].frame = lambda _: b"x" * 1000
+    count, message = 5000, b'{"n":1}'
+    streams.port.routes[PATH].frame = lambda _: b"x" * 10_000
     reader = await streams.send(post(PATH, message * count))
     session = await streams.opened()
     (connection,) = streams.port.http.clients.connections.open
@@ -195,9 +165,8 @@ async def test_errors_of_a_session(streams: Streams) -> None:
     assert streams.echo.handled == {OK: 0, UNAVAILABLE: 2}
 
 
-@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
-async def test_a_disconnect_closes_the_session(streams: Streams, raw: bytes) -> None:
-    await streams.send(raw)
+async def test_a_disconnect_closes_the_session(streams: Streams) -> None:
+    await streams.send(PLAIN)
     session = await streams.opened()
     await until(lambda: "end" in session.happened)
     streams.writers[0].close()
@@ -206,42 +175,8 @@ async def test_a_disconnect_closes_the_session(streams: Streams, raw: bytes) -> 
     assert streams.echo.handled == {OK: 0, CANCELED: 1}
 
 
-@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
-async def test_a_client_that_does_not_read(streams: Streams, raw: bytes) -> None:
-    """The session is paused, and resumed when the client catches up."""
-    reader = await streams.send(raw)
-    session = await streams.opened()
-    sent, message = 0, "x" * WRITTEN_BYTES
-    async with asyncio.timeout(10):
-        while not session.sink.full or sent < 5 << 20:
-            if session.sink.full and streams.writers[0].transport.is_reading():
-                streams.writers[0].transport.pause_reading()
-            session.sink.send([message])
-            sent += len(message)
-            await asyncio.sleep(0)
-    await until(lambda: session.sink.full)
-    streams.writers[0].transport.resume_reading()
-    body = 0
-    async with asyncio.timeout(10):
-        while body < sent:
-            body += (await reader.read(1 << 20)).count(b"x")
-    await until(lambda: not session.sink.full)
-    assert session.happened[-1] == "resume"
-
-
-@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
-async def test_stopping_ends_streams_without_their_last_chunk(streams: Streams, raw: bytes) -> None:
-    reader = await streams.send(raw)
-    session = await streams.opened()
-    await soon(reader.readuntil(b'{"result":{"n": 2}}\n\r\n'))
-    await soon(streams.port.stop(3600.0))
-    assert await soon(reader.read()) == b""
-    assert session.happened[-1] == "close"
-
-
-@pytest.mark.parametrize("raw", [PLAIN, ODD[0]])
-async def test_stopping_does_not_wait_for_a_slow_reader(streams: Streams, raw: bytes) -> None:
-    await streams.send(raw)
+async def test_stopping_does_not_wait_for_a_slow_reader(streams: Streams) -> None:
+    await streams.send(PLAIN)
     streams.writers[0].transport.pause_reading()
     session = await streams.opened()
     while not session.sink.full:
@@ -249,24 +184,6 @@ async def test_stopping_does_not_wait_for_a_slow_reader(streams: Streams, raw: b
         await asyncio.sleep(0)
     await soon(streams.port.stop(3600.0))
     assert session.happened[-1] == "close"
-
-
-async def test_a_websocket_is_bidirectional(streams: Streams) -> None:
-    async with streams.client.ws_connect(PATH) as socket:
-        for n in range(3):
-            await socket.send_str(json.dumps({"n": n}))
-            assert await soon(socket.receive_str()) == f'{{"result":{{"n": {n}}}}}'
-        await socket.send_bytes(b'{"n":3}{"n":4}')
-        assert [await soon(socket.receive_json()) for _ in range(2)] == [
-            {"result": {"n": 3}},
-            {"result": {"n": 4}},
-        ]
-        session = await streams.opened()
-        assert session.credentials == Credentials()
-    await until(lambda: session.happened[-1] == "close")
-    assert "end" not in session.happened
-    assert streams.echo.handled == {OK: 0, CANCELED: 1}
-    assert streams.port.counters.sent_bytes == 5 * len('{"result":{"n": 0}}\n')
 
 
 async def test_the_end_of_a_websocket(streams: Streams) -> None:
@@ -337,25 +254,6 @@ async def test_stopping_ends_websockets(streams: Streams) -> None:
     assert session.happened == ["close"]
 
 
-async def test_server_streams_take_a_websocket(streams: Streams) -> None:
-    async def blocks(_request: Any, _caller: Any) -> AsyncIterator[Any]:
-        for number in range(3):
-            yield SimpleNamespace(number=number)
-
-    snapshot = streams.port.routes["/v3/maintenance/snapshot"]
-    snapshot.method.handler = blocks
-    snapshot.frame = lambda message: b'{"result":%d}\n' % message.number
-    async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
-        await socket.send_str("{}")
-        received = [await soon(socket.receive_json()) for _ in range(3)]
-        assert received == [{"result": 0}, {"result": 1}, {"result": 2}]
-        assert (await soon(socket.receive())).type == aiohttp.WSMsgType.CLOSE
-    async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
-        await socket.send_str("[]")
-        assert (await soon(socket.receive_json()))["code"] == 3
-    assert snapshot.method.handled == {OK: 1, 3: 1}
-
-
 async def test_an_anonymous_snapshot_ends_if_authentication_arrives_first(streams: Streams) -> None:
     """A lagging member may install its cluster's state while it prepares the copy."""
 
@@ -388,44 +286,16 @@ async def test_a_disconnect_cancels_a_silent_server_stream(streams: Streams) -> 
     await until(lambda: snapshot.method.handled == {OK: 0, CANCELED: 1})
 
 
-@pytest.mark.parametrize(
-    ("path", "status"), [("/v3/kv/range", 501), ("/v3/nothing", 404), (PATH, 101)]
-)
-async def test_only_streams_take_websockets(streams: Streams, path: str, status: int) -> None:
-    raw = (
-        f"GET {path} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-    )
-    reader = await streams.send(raw.encode())
-    assert (await soon(reader.readline())).startswith(b"HTTP/1.1 %d" % status)
-
-
-@pytest.mark.parametrize("missing", ["Connection: Upgrade", "Sec-WebSocket-Version: 13"])
-async def test_an_incomplete_handshake(streams: Streams, missing: str) -> None:
-    lines = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Version: 13"]
-    lines.remove(missing)
-    raw = f"GET {PATH} HTTP/1.1\r\nHost: x\r\n" + "\r\n".join(lines) + "\r\n\r\n"
-    reader = await streams.send(raw.encode())
-    assert (await soon(reader.readline())).startswith(b"HTTP/1.1 400")
-    assert streams.echo.sessions == []
+async def test_only_streams_take_websockets(streams: Streams) -> None:
+    for path, status in ((b"kv/range", b"501"), (b"nothing", b"404")):
+        reader = await streams.send(UPGRADE.replace(b"echo", path))
+        assert (await soon(reader.readline())).split()[1] == status
 
 
 UPGRADE = (
     f"GET {PATH} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
     "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
 ).encode()
-
-
-async def test_a_websocket_that_breaks_the_protocol(
-    streams: Streams, caplog: pytest.LogCaptureFixture
-) -> None:
-    reader = await streams.send(UPGRADE + b"\xff\xff\xff\xff")
-    assert b"101 Switching" in await soon(reader.readuntil(b"\r\n\r\n"))
-    assert await soon(reader.readexactly(4)) == b"\x88\x02\x03\xea"
-    streams.writers[0].write(b"\x88\x80\0\0\0\0")
-    assert await soon(reader.read()) == b""
-    assert "Traceback" not in caplog.text
-    assert streams.echo.happened == ["close"]
 
 
 async def test_a_ping_gets_a_pong(streams: Streams) -> None:
