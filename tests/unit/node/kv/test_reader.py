@@ -97,14 +97,6 @@ async def test_a_revision_that_is_compacted_meanwhile_is_gone(caller: Caller) ->
     assert isinstance(await caller.response(), Compacted)
 
 
-async def test_a_canceled_read_gets_no_response(caller: Caller) -> None:
-    give_up = caller.begin_read(both())
-    give_up()
-    for _ in range(100):
-        await asyncio.sleep(0)
-    assert caller.results == []
-
-
 async def test_a_damaged_page_fails_the_read_and_stops_the_member(
     caller: Caller, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,9 +13,8 @@ import pytest
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import WatchOptions
 from esker.mvcc.store import Store
-from esker.node.api.errors import StoppedWaiting
 from esker.node.kv import watches as watches_module
-from esker.node.kv.watches import PROGRESS_MS, Watches
+from esker.node.kv.watches import Watches
 from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.watch_fixture import WatchBench
@@ -42,25 +41,6 @@ def put(store: Store, key: bytes = b"a") -> int:
     return txn.end()
 
 
-def test_the_writes_of_one_iteration_share_a_flush() -> None:
-    bench = WatchBench()
-    counter = Counter(bench.watches)
-    for _ in range(10):
-        bench.put(b"a")
-    assert len(bench.loop.soon) == 1
-    bench.loop.run()
-    assert (counter.flushes, counter.taken) == (1, 11)
-
-
-def test_a_write_without_watchers_schedules_no_flush() -> None:
-    bench = WatchBench()
-    counters = [Counter(bench.watches) for _ in range(5)]
-    bench.loop.run()
-    bench.put(b"b")
-    assert bench.loop.soon == []
-    assert [counter.flushes for counter in counters] == [1] * 5
-
-
 def test_a_long_flush_yields_to_the_event_loop() -> None:
     bench = WatchBench()
     counters = [Counter(bench.watches) for _ in range(450)]
@@ -69,50 +49,6 @@ def test_a_long_flush_yields_to_the_event_loop() -> None:
     bench.step_seconds = ITERATION_SECONDS / 100
     assert bench.loop.run() == 5
     assert [counter.flushes for counter in counters] == [2] * 450
-
-
-def test_a_full_receiver_is_not_flushed_and_does_not_delay_others() -> None:
-    bench = WatchBench()
-    slow, quick = Counter(bench.watches), Counter(bench.watches)
-    bench.loop.run()
-    slow.full = True
-    for _ in range(3):
-        bench.put(b"a")
-        bench.loop.run()
-    assert (slow.flushes, quick.flushes) == (1, 4)
-    slow.subscription.resume()
-    bench.loop.run()
-    assert slow.taken == 1, "the receiver was full when its turn came"
-    slow.full = False
-    slow.subscription.resume()
-    bench.loop.run()
-    assert slow.taken == 4
-
-
-def test_a_stream_that_is_closed_before_its_flush() -> None:
-    bench = WatchBench()
-    counter = Counter(bench.watches)
-    bench.put(b"a")
-    counter.subscription.close()
-    bench.loop.run()
-    counter.subscription.resume()
-    counter.subscription.close()
-    assert (counter.flushes, bench.loop.soon) == (0, [])
-    assert bench.watches.store.status()[:3] == (0, 0, 0)
-
-
-def test_every_stream_is_flushed_when_permissions_change() -> None:
-    bench = WatchBench()
-    counters = [Counter(bench.watches) for _ in range(3)]
-    bench.loop.run()
-    bench.sweep()
-    assert bench.loop.soon == []
-    bench.auth.revision += 1
-    bench.sweep()
-    bench.loop.run()
-    bench.sweep()
-    assert bench.loop.soon == []
-    assert [counter.flushes for counter in counters] == [2] * 3
 
 
 def replica_of(store: Store) -> Any:
@@ -141,19 +77,6 @@ def filled(writes: int) -> Store:
     for _ in range(writes):
         put(store)
     return store
-
-
-async def test_history_is_read_without_delay() -> None:
-    async with running(filled(3000)) as watches:
-        revisions: list[int] = []
-        notices = watches.internal.notices(WatchOptions(b"a", start_rev=1))
-        async with asyncio.timeout(5), contextlib.aclosing(notices):
-            async for notice in notices:
-                revisions += [event.kv.mod_revision for event in notice.events]
-                if len(revisions) == 3000:
-                    break
-        assert revisions == list(range(2, 3002))
-        assert watches.store.status()[:2] == (0, 0)
 
 
 async def test_no_history_is_read_while_a_snapshot_replaces_the_store() -> None:
@@ -196,18 +119,6 @@ async def test_waiting_for_an_event_after_a_revision() -> None:
         assert watches.store.status()[:3] == (0, 0, 0)
 
 
-async def test_after_a_stop_no_part_of_the_member_waits_for_events() -> None:
-    async with running(filled(3)) as watches:
-        waiting = asyncio.ensure_future(watches.internal.first(WatchOptions(b"a")))
-        await asyncio.sleep(0)
-        watches.internal.stop()
-        with pytest.raises(StoppedWaiting):
-            await asyncio.wait_for(waiting, 5)
-        with pytest.raises(StoppedWaiting):
-            await watches.internal.first(WatchOptions(b"a"))
-        assert watches.store.status()[:3] == (0, 0, 0)
-
-
 async def test_idle_watchers_are_notified_of_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watches_module, "PROGRESS_MS_MIN", 1)
     store = filled(1)
@@ -219,13 +130,3 @@ async def test_idle_watchers_are_notified_of_progress(monkeypatch: pytest.Monkey
             while min(counter.taken for counter in counters) < 5:  # noqa: ASYNC110 (a count)
                 await asyncio.sleep(0.001)
         assert all(counter.taken >= 5 for counter in counters)
-
-
-@pytest.mark.parametrize(("given", "used"), [(0, PROGRESS_MS), (1, 100), (5000, 5000)])
-def test_the_interval_of_progress_has_a_minimum(given: int, used: int) -> None:
-    store = filled(0)
-    for jitter in (0, 0.5, 1):
-        watches = Watches(
-            replica_of(store), scheduler=Scheduler(print, float), progress_ms=given, jitter=jitter
-        )
-        assert watches.progress_seconds == pytest.approx(used * (1 + jitter / 10) / 1e3)

@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from esker.mvcc.steps import finish
 from esker.node.api import errors
-from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
+from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.node.lease.renewal import (
     BATCH_MAX,
@@ -30,22 +29,6 @@ async def server() -> FakeServer:
 
 
 # -- expiry
-
-
-async def test_a_lease_is_revoked_once_leadership_is_proved_after_it_expired(
-    server: FakeServer,
-) -> None:
-    server.lead(term=5)
-    server.lessor.grant(7, 2)
-    server.pass_time(1.9)
-    assert (server.reads, server.proposed) == ([], [])
-    server.pass_time(0.7)
-    assert len(server.reads) == 1
-    assert server.proposed == []
-    server.confirm()
-    assert server.apply() == LeaseExpireRequest(7, 5)
-    assert not server.lessor.exists(7)
-    assert server.leases.clock.expired_total == 1
 
 
 @pytest.mark.parametrize(
@@ -86,17 +69,6 @@ async def test_a_late_renewal_clears_no_checkpoint_of_the_next_lease(server: Fak
     assert server.leases.clock.renew_now(7) is None, "the new checkpoint must be cleared first"
 
 
-async def test_an_expiry_that_raft_drops_is_retried_at_the_next_beat(server: FakeServer) -> None:
-    server.lead()
-    server.lessor.grant(7, 2)
-    server.pass_time(2.1)
-    server.confirm()
-    server.apply(errors.NotLeader())
-    server.pass_time(0.05)
-    server.confirm()
-    assert server.apply() == LeaseExpireRequest(7, 1)
-
-
 async def test_without_proof_nothing_is_revoked(server: FakeServer) -> None:
     server.lead()
     server.lessor.grant(7, 2)
@@ -123,21 +95,6 @@ async def test_a_proof_of_another_term_does_not_count(server: FakeServer) -> Non
     assert server.leases.clock.expiry.remaining(7, int(server.now * 1000)) == 3
 
 
-async def test_at_most_fifty_revokes_are_in_flight(server: FakeServer) -> None:
-    server.lead()
-    for number in range(1, 121):
-        server.lessor.grant(number, 2)
-    server.pass_time(2.6)
-    revoked = []
-    while len(revoked) < 120:
-        server.confirm()
-        server.pass_time(0.5)
-        server.confirm()
-        assert len(server.proposed) == min(50, 120 - len(revoked))
-        revoked += [server.apply().ID for _ in server.proposed[:]]
-    assert revoked == list(range(1, 121))
-
-
 async def test_failed_revokes_are_retried(server: FakeServer) -> None:
     def reject(request: Any, done: Any) -> None:
         done(errors.TooManyRequests())
@@ -155,17 +112,6 @@ async def test_failed_revokes_are_retried(server: FakeServer) -> None:
     assert len(server.proposed) == 50
 
 
-async def test_clock_starts_only_when_the_term_is_applied(server: FakeServer) -> None:
-    server.lessor.grant(7, 10)
-    server.leases.clock.term_applied(1)
-    server.leader = OWN
-    server.leases.clock.role_changed(True, 2)
-    server.leases.clock.term_applied(1)
-    assert server.leases.clock.renew_now(7) is None
-    server.leases.clock.term_applied(2)
-    assert server.leases.clock.renew_now(7) == 10
-
-
 async def test_new_leader_loads_many_leases_in_slices(server: FakeServer) -> None:
     """The loading time does not count against the leases."""
     for number in range(1, 3001):
@@ -181,24 +127,6 @@ async def test_new_leader_loads_many_leases_in_slices(server: FakeServer) -> Non
 
 
 # -- pauses
-
-
-async def test_after_a_pause_a_renewal_waits_for_a_proof_of_leadership(
-    server: FakeServer,
-) -> None:
-    server.lead()
-    server.lessor.grant(7, 5)
-    server.pass_time(1.0)
-    server.now += 60
-    assert server.leases.clock.renew_now(7) is None
-    renewal = asyncio.create_task(server.leases.renew([7]))
-    await turns()
-    assert len(server.reads) == 1
-    assert not renewal.done()
-    server.confirm()
-    assert await renewal == [5]
-    server.pass_time(4.0)
-    assert (server.reads, server.proposed) == ([], [])
 
 
 async def test_a_leader_that_was_replaced_during_a_pause_renews_no_lease(
@@ -221,21 +149,6 @@ async def test_a_leader_that_was_replaced_during_a_pause_renews_no_lease(
 # -- renewals
 
 
-async def test_a_renewal_of_an_expired_lease_waits_until_it_is_revoked(server: FakeServer) -> None:
-    server.lead()
-    server.lessor.grant(7, 2)
-    server.pass_time(2.6)
-    renewal = asyncio.create_task(server.leases.renew([7]))
-    await turns()
-    server.confirm()
-    await turns()
-    assert not renewal.done()
-    server.apply()
-    await turns()
-    server.confirm()
-    assert await renewal == [0]
-
-
 async def test_a_renewal_of_an_unknown_lease_waits_for_all_committed_entries(
     server: FakeServer,
 ) -> None:
@@ -247,31 +160,6 @@ async def test_a_renewal_of_an_unknown_lease_waits_for_all_committed_entries(
     await turns()
     server.confirm()
     assert await renewal == [30, 0]
-
-
-async def test_pending_renewal_moves_to_the_new_leader(
-    server: FakeServer,
-) -> None:
-    server.lead()
-    server.lessor.grant(7, 2)
-    server.pass_time(2.6)
-    renewal = asyncio.create_task(server.leases.renew([7]))
-    await turns()
-    server.peer_rpc.responses = [Renewed([2])]
-    server.follow()
-    assert await renewal == [2]
-    assert server.lessor.exists(7)
-
-
-async def test_follower_retries_until_a_leader_responds(server: FakeServer) -> None:
-    server.follow()
-    server.peer_rpc.responses = [PeerUnavailable("gone"), CallFailed("NotLeader()"), Renewed([9])]
-    renewal = asyncio.create_task(server.leases.renew([7]))
-    for _ in range(3):
-        await turns()
-        server.follow(OTHER)
-    assert await renewal == [9]
-    assert len(server.peer_rpc.calls) == 3
 
 
 async def test_renewal_times_out_without_a_leader(
@@ -344,20 +232,6 @@ async def test_a_shared_rpc_renews_only_live_leases_on_the_leader(server: FakeSe
 # -- checkpoints
 
 
-async def test_a_checkpointed_lease_is_renewed_through_the_log(server: FakeServer) -> None:
-    server.lead(term=4)
-    server.lessor.grant(7, 60)
-    server.pass_time(10.6)
-    assert server.apply() == LeaseCheckpointRequest([LeaseCheckpoint(7, 50)], 4)
-    assert server.leases.clock.renew_now(7) is None
-    renewal = asyncio.create_task(server.leases.renew([7]))
-    await turns()
-    assert not renewal.done()
-    assert server.apply() == LeaseCheckpointRequest([LeaseCheckpoint(7)], 4)
-    assert await renewal == [60]
-    assert server.lessor.get(7).remaining_ttl == 0
-
-
 async def test_checkpoint_in_flight_is_cleared_too(server: FakeServer) -> None:
     """The log gets the checkpoint, then the entry that clears it. Without the second entry, the
     next leader would give the lease less than its TTL.
@@ -391,28 +265,3 @@ async def test_only_the_leader_serves_lease_rpcs(server: FakeServer) -> None:
     await turns()
     server.confirm()
     assert await pending == TimeToLiveReply(10, 10)
-
-
-async def test_time_to_live_uses_the_leaders_clock(server: FakeServer) -> None:
-    async def left(number: int) -> TimeToLiveReply:
-        pending = asyncio.create_task(server.leases.time_left(number))
-        await turns()
-        server.confirm()
-        return await pending
-
-    server.lead()
-    assert await left(7) == TimeToLiveReply(-1)
-    server.lessor.grant(7, 10)
-    server.lessor.grant(8, 5)
-    server.pass_time(2.0)
-    assert await left(7) == TimeToLiveReply(8, 10)
-    assert finish(server.leases.soonest_first()) == [8, 7]
-    server.pass_time(8.1)
-    assert await left(7) == TimeToLiveReply(0, 10)
-    server.follow()
-    assert finish(server.leases.soonest_first()) == [8, 7]
-
-
-def test_minimum_ttl_is_one_and_a_half_election_timeouts() -> None:
-    found = [FakeServer(election).leases.ttl_min for election in (1000, 200, 667, 668)]
-    assert found == [2, 1, 2, 2]

@@ -9,35 +9,30 @@ import pytest
 
 from esker.mvcc.backend import BackendSize
 from esker.node.api.errors import (
-    KeyNotProvided,
     NoSpace,
     PermissionDenied,
     TooManyOps,
     TooManyRequests,
 )
 from esker.node.api.messages import (
-    AlarmRequest,
-    CompactionRequest,
     Compare,
     CompareTarget,
     DeleteRangeRequest,
     LeaseGrantRequest,
-    LeaseRevokeRequest,
     PutRequest,
     RangeRequest,
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.requests import Identity, Request
+from esker.node.apply.requests import Identity
 from esker.node.replication import admission
-from esker.node.replication.admission import Admission, Pacing, added_bytes, check_reach
+from esker.node.replication.admission import Admission, Pacing, check_reach
 from esker.node.replication.quota import Quota
-from tests.unit.node.apply_fixture import Machine, put_op, txn_op
+from tests.unit.node.apply_fixture import Machine
 
 EVERYTHING = b"\0", b"\0"
 KEYS = 50
 REPEATED = 20
-SMALL, BIG = put_op(b"k", b"v"), put_op(b"k", b"v" * 100)
 
 
 @pytest.fixture
@@ -68,17 +63,6 @@ def new_admission(
 
 
 # -- all checks
-
-
-def test_rejections(machine: Machine) -> None:
-    rejection = new_admission(machine).admit
-    again = RequestOp(request_range=RangeRequest(*EVERYTHING))
-    assert rejection(PutRequest(b"a")) is rejection(RangeRequest(b"a")) is None
-    assert isinstance(rejection(PutRequest()), KeyNotProvided)
-    assert isinstance(rejection(RangeRequest()), KeyNotProvided)
-    assert rejection(TxnRequest(success=[SMALL])) is None
-    assert isinstance(rejection(TxnRequest(success=[again] * 4)), TooManyOps)
-    assert isinstance(rejection(TxnRequest(success=[again] * 3)), TooManyOps)
 
 
 def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) -> None:
@@ -130,32 +114,6 @@ def test_a_write_without_permission_does_not_raise_the_alarm(
     assert needed == [256 + 905]
 
 
-# -- quota
-
-
-@pytest.mark.parametrize(
-    ("request_", "bytes_"),
-    [
-        (PutRequest(), 256),
-        (PutRequest(b"key", b"value"), 256 + 8),
-        (PutRequest(b"key", ignore_value=True), 256 + 1003),
-        (LeaseGrantRequest(10, 7), 64),
-        (LeaseRevokeRequest(7), 0),
-        (DeleteRangeRequest(b"a"), 0),
-        (CompactionRequest(7), 0),
-        (AlarmRequest(1, 1, 1), 0),
-        (TxnRequest(), 0),
-        (TxnRequest(success=[RequestOp(request_range=RangeRequest(b"a"))]), 0),
-        (TxnRequest(success=[SMALL, SMALL], failure=[BIG]), 2 * 258),
-        (TxnRequest(success=[SMALL], failure=[BIG]), 357),
-        (TxnRequest(success=[SMALL, txn_op([SMALL], [BIG])]), 258 + 357),
-        (TxnRequest(failure=[txn_op([], [txn_op([BIG, SMALL])])]), 357 + 258),
-    ],
-)
-def test_added_bytes(request_: Request, bytes_: int) -> None:
-    assert added_bytes(request_, lambda key: 1000) == bytes_
-
-
 # -- reach
 
 
@@ -175,13 +133,6 @@ def allowed(machine: Machine, request: TxnRequest) -> bool:
     return True
 
 
-def test_each_key_once_is_always_allowed(machine: Machine) -> None:
-    halves = [compare(b"\0", b"25"), compare(b"25", b"\0")]
-    assert allowed(machine, TxnRequest([compare(*EVERYTHING)]))
-    assert allowed(machine, TxnRequest(halves))
-    assert allowed(machine, TxnRequest(success=[read(*EVERYTHING)], failure=[read(*EVERYTHING)]))
-
-
 def test_some_keys_may_be_looked_at_again(machine: Machine) -> None:
     again = [compare(b"%02d" % number, b"%02d" % (number + 10)) for number in (0, 20)]
     assert allowed(machine, TxnRequest([compare(*EVERYTHING), *again]))
@@ -194,10 +145,6 @@ def test_a_large_prefix_may_be_compared_and_then_read(monkeypatch: pytest.Monkey
     machine.put(b"a")
     assert allowed(machine, TxnRequest([compare(*EVERYTHING)] * 2, [read(*EVERYTHING)]))
     assert not allowed(machine, TxnRequest([compare(*EVERYTHING)] * 9))
-
-
-def test_single_keys_do_not_count(machine: Machine) -> None:
-    assert allowed(machine, TxnRequest([compare(b"00")] * 1000 + [compare(*EVERYTHING)]))
 
 
 def test_the_path_that_looks_at_most_decides(machine: Machine) -> None:

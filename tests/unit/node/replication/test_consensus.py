@@ -1,4 +1,4 @@
-"""Consensus: the order in which proposals reach the log."""
+"""Proposals: the order in which they reach the log, and their fate when the leader dies."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from unittest.mock import patch
 
 import pytest
 
-from esker.node.api.errors import TooManyRequests
+from esker.node.api.errors import LeaderFailed, NoLeader, RequestTimedOut, TooManyRequests
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest, PutRequest
 from esker.node.apply.requests import Identity
+from esker.node.replication.proposals import Proposals
 from esker.raft.core.errors import ProposalDropped
 from tests.unit.node.lone_member import LoneMember
 
@@ -48,3 +49,36 @@ async def test_unapplied_requests_count_whatever_the_present_permissions() -> No
     with patch.object(auth, "enabled", True):
         assert consensus.unapplied(LeaseRevokeRequest) == [LeaseRevokeRequest(7)]
     assert consensus.unapplied(LeaseGrantRequest) == []
+
+
+def test_proposals_forwarded_to_a_dead_leader_are_lost() -> None:
+    proposals = Proposals(1, first_id=0)
+    responses: list[object] = []
+    for number in (1, 2):
+        proposals.register(number, None, responses.append, 1.0)
+    proposals.fail_lost()
+    assert responses == []
+    proposals.leader_gone()
+    proposals.register(3, None, responses.append, 1.0)
+    assert proposals.take(1) is not None, "it was committed after all"
+    for _ in range(2):
+        proposals.fail_lost()
+        assert [type(error) for error in responses] == [LeaderFailed]
+    assert proposals.take(2) is None
+    assert proposals.take(3) is not None, "it went to the next leader"
+
+
+def test_a_held_proposal_outlives_a_dead_leader_but_not_its_deadline() -> None:
+    proposals = Proposals(1, first_id=0)
+    responses: list[object] = []
+    for number in (1, 2, 3):
+        proposals.register(number, None, responses.append, float(number))
+        proposals.hold(number, b"entry")
+    proposals.leader_gone()
+    proposals.fail_lost()
+    proposals.expire(1.5)
+    proposals.withdraw(2)
+    assert [type(error) for error in responses] == [RequestTimedOut, NoLeader]
+    assert proposals.release_held() == {3: b"entry"}
+    proposals.withdraw(3)
+    assert proposals.take(3) is not None, "Raft has the entry, so it cannot be withdrawn"

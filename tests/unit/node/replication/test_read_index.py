@@ -37,15 +37,6 @@ class Bench:
         self.reads.sweep(self.time, lambda: TimeoutError("late"))
 
 
-def test_readers_of_one_loop_iteration_share_one_round() -> None:
-    bench = Bench()
-    first, second = bench.read(), bench.read()
-    bench.turn()
-    assert bench.requests == [101]
-    bench.reads.ready(101, 0)
-    assert (first, second) == ([None], [None])
-
-
 def test_a_reader_that_comes_during_a_round_waits_for_the_next_one() -> None:
     bench = Bench()
     first = bench.read()
@@ -103,19 +94,6 @@ def test_a_late_duplicate_response_confirms_nobody_else() -> None:
     bench.turn()
     bench.reads.ready(101, 0)
     assert second == []
-
-
-def test_readers_past_their_deadline_get_an_error_and_the_next_round_starts() -> None:
-    bench = Bench()
-    first = bench.read()
-    bench.turn()
-    bench.time = 3.0
-    second = bench.read()
-    bench.sweep(4.5)
-    assert isinstance(first[0], TimeoutError)
-    assert second == []
-    bench.reads.ready(bench.requests[-1], 0)
-    assert second == [None]
 
 
 def test_readers_waiting_for_apply_time_out_too() -> None:

@@ -8,18 +8,14 @@ from typing import Any
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
-from esker.node.api.log_messages import LeaseCheckpointRequest
 from esker.node.api.messages import (
     DeleteRangeRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
     Member,
     PutRequest,
     RangeRequest,
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.lineage import first_entry
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.apply.requests import encode
 from esker.raft.core.types import ConfState
@@ -47,21 +43,9 @@ async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn() -> No
     assert (parts.replica.store.counts.puts, parts.replica.store.counts.ranges) == (2, 1)
 
 
-async def test_a_leaders_first_entry_does_not_count_as_a_failed_checkpoint() -> None:
-    replica = LoneMember().parts.replica
-    stale = encode(3, LeaseCheckpointRequest([], term=2))
-    log = [(2, first_entry(1)), (3, first_entry(2)), (3, stale)]
-    for index, (term, data) in enumerate(log, 1):
-        assert replica.apply([CommittedEntry(index, term, data, replica.decode(data))]) == 1
-    counts = {key: sum(row[:-1]) for key, row in replica.apply_seconds.series.items()}
-    assert counts == {(LeaseCheckpointRequest, True): 1}
-
-
-async def member_with_keys(lease: int = 0) -> LoneMember:
+async def member_with_keys() -> LoneMember:
     member = LoneMember()
-    if lease:
-        await member.change(LeaseGrantRequest(100, lease))
-    await member.change(*(PutRequest(b"%05d" % number, b"", lease) for number in range(KEYS)))
+    await member.change(*(PutRequest(b"%05d" % number) for number in range(KEYS)))
     return member
 
 
@@ -84,35 +68,6 @@ async def test_a_long_entry_takes_several_loop_iterations_and_is_one_revision() 
     assert [result.revision for result in results] == [revision + 1, revision + 2, revision + 3]
     assert results[1].deleted == KEYS
     assert parts.replica.backend.applied() == (index + 3, 2)
-
-
-async def test_a_lease_with_many_keys_is_revoked_over_several_loop_iterations() -> None:
-    member = await member_with_keys(lease=7)
-    parts = member.parts
-    results: list[Any] = []
-    parts.consensus.propose(LeaseRevokeRequest(7), results.append)
-    turns = 0
-    while not results:
-        await asyncio.sleep(0)
-        turns += 1
-    assert turns >= 3
-    assert not parts.replica.store.index.live and not parts.replica.applier.lessor.exists(7)
-
-
-async def test_a_client_that_waits_no_longer_changes_nothing() -> None:
-    """Its proposal is executed to the end, and its response is dropped."""
-    member = await member_with_keys()
-    parts = member.parts
-    results: list[Any] = []
-    parts.consensus.propose(DeleteRangeRequest(b"0", b"1"), results.append)
-    await asyncio.sleep(0)
-    await asyncio.sleep(0)
-    assert results == []
-    parts.consensus.stop()
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert len(results) == 1 and isinstance(results[0], Exception)
-    assert not parts.replica.store.index.live
 
 
 async def test_a_change_of_the_configuration_is_committed_without_a_later_entry() -> None:

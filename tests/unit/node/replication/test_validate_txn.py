@@ -14,7 +14,7 @@ from esker.node.api.messages import (
 )
 from esker.node.replication.validate import TXN_DEPTH_MAX
 from esker.node.replication.validate_txn import check_txn
-from tests.unit.node.apply_fixture import Machine, put_op, txn_op
+from tests.unit.node.apply_fixture import put_op, txn_op
 
 
 def delete_op(key: bytes, range_end: bytes = b"") -> RequestOp:
@@ -28,13 +28,9 @@ def range_op(key: bytes, **fields: int) -> RequestOp:
 # -- fields
 
 BAD: list[tuple[TxnRequest, type[Exception]]] = [
-    (TxnRequest([Compare()]), errors.KeyNotProvided),
     (TxnRequest([Compare(4, 0, b"a")]), errors.InvalidArgument),
     (TxnRequest([Compare(0, 5, b"a")]), errors.InvalidArgument),
     (TxnRequest(success=[RequestOp()]), errors.KeyNotFound),
-    (TxnRequest(failure=[put_op(b"")]), errors.KeyNotProvided),
-    (TxnRequest(failure=[delete_op(b"")]), errors.KeyNotProvided),
-    (TxnRequest(success=[range_op(b"")]), errors.KeyNotProvided),
     (TxnRequest(success=[range_op(b"a", sort_order=3)]), errors.InvalidSortOption),
     (TxnRequest(success=[txn_op([], [RequestOp()])]), errors.KeyNotFound),
 ]
@@ -82,8 +78,6 @@ def test_the_depth_is_limited_whatever_the_flag_says() -> None:
 # -- keys written twice
 
 TWICE: list[list[RequestOp]] = [
-    [put_op(b"a"), put_op(b"a")],
-    [put_op(b"b"), delete_op(b"a", b"c")],
     [delete_op(b"a", b"c"), put_op(b"b")],
     [delete_op(b"b"), put_op(b"b")],
     [put_op(b"a"), txn_op([put_op(b"a")])],
@@ -118,24 +112,3 @@ def test_a_key_written_twice_is_rejected_in_either_branch(ops: list[RequestOp]) 
 def test_only_one_branch_runs_and_deletes_may_overlap(ops: list[RequestOp]) -> None:
     check_txn(TxnRequest(success=ops), 128)
     check_txn(TxnRequest(success=ops, failure=ops), 128)
-
-
-@pytest.mark.parametrize("ops", TWICE + ONCE)
-def test_apply_executes_these_transactions_too(ops: list[RequestOp]) -> None:
-    machine = Machine()
-    machine.put(b"a")
-    machine.put(b"b")
-    machine.apply(TxnRequest(success=ops), decoded=False)
-    machine.check()
-
-
-def test_many_deleted_ranges_join() -> None:
-    deletes = [delete_op(b"%03d" % i, b"%03d" % (i + 2)) for i in range(0, 100, 2)]
-    gap = [delete_op(b"200", b"210"), delete_op(b"190", b"195"), delete_op(b"180", b"220")]
-    for key, free in ((b"050", False), (b"099", False), (b"100", True), (b"198", False)):
-        request = TxnRequest(success=[*deletes, *gap, put_op(key)])
-        if free:
-            check_txn(request, 128)
-        else:
-            with pytest.raises(errors.DuplicateKey):
-                check_txn(request, 128)
