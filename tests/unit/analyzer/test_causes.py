@@ -354,6 +354,14 @@ def test_a_fight_is_found_among_the_status_writes_that_it_causes() -> None:
     assert causes(story)[0].text.startswith("a and b are fighting over spec of App shop/web")
 
 
+def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
+    story = Story()
+    for time in range(200):
+        metadata = {"managedFields": [{"manager": "sync", "time": str(time)}]}
+        story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", metadata=metadata))
+    assert findings(story)[0].text.endswith("only managedFields or the order of items changed.")
+
+
 def test_labels_do_not_reveal_secrets() -> None:
     story = Story()
     for number in range(150):

@@ -232,6 +232,7 @@ REJECTED = [
     ("elect -l E p", 128, "proposal given but -l is set"),
     ("elect", 128, "elect takes one election name argument and an optional proposal argument"),
     ("make-mirror", 128, "make-mirror takes one destination argument"),
+    ("make-mirror x:1 --dest-prefix=a --no-dest-prefix", 128, "`--dest-prefix` and `--no-dest"),
     ("check perf --load=huge", 4, "unknown load option huge"),
     ("completion tcsh", 128, "completion command needs one of bash, zsh, fish"),
     ("endpoint hashkv -w protobuf", 4, "protobuf not supported as output format"),
@@ -268,6 +269,12 @@ def test_auth_enable_gives_root_its_role(cluster: Recorder) -> None:
         "auth/user/grant",
         "auth/enable",
     ]
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh"])
+def test_completion_names_the_command(shell: str, capsys: Captured) -> None:
+    assert run(["completion", shell]) == 0
+    assert "_ESKERCTL_COMPLETE" in capsys.readouterr().out
 
 
 def test_the_shell_completes_words(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:

@@ -8,6 +8,7 @@ import google_crc32c
 import pytest
 
 from esker.mvcc.backend import KEY
+from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
 from esker.mvcc.record import HEAD_BYTES
 from esker.mvcc.revision import row_key, tombstone_key
@@ -108,3 +109,13 @@ def test_a_tombstone_above_counts():
     before = hash_of(store)
     store.backend.delete(KEY, tombstone_key(4, 0))
     assert hash_of(store) != before
+
+
+def test_invalid_revisions_are_rejected_immediately():
+    store = filled()
+    compact(store, 3)
+    snapshot = store.backend.snapshot()
+    with pytest.raises(Compacted):
+        store.hash_kv(snapshot, 2)
+    with pytest.raises(FutureRevision):
+        store.hash_kv(snapshot, 6)

@@ -49,6 +49,14 @@ async def test_flush_writes_what_is_owed_and_waits() -> None:
     await flushed
 
 
+async def test_flush_does_not_wait_for_an_abandoned_queue() -> None:
+    _, queue, _ = make()
+    queue.submit(WalJob(), lambda: None, sync=True)
+    queue.abandon()
+    await queue.flush()
+    assert queue.busy
+
+
 async def test_the_commit_index_that_a_crash_does_not_lose() -> None:
     wal, queue, _ = make(commit=4)
     queue.submit(WalJob(HardState(1, 0, 5)), lambda: None, sync=False)

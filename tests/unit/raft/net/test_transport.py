@@ -429,6 +429,21 @@ async def test_both_sides_log_that_their_releases_are_too_far_apart(
     assert "too far apart" in discovery.failures[two.url]
 
 
+async def test_a_replayed_connection_is_rejected(
+    start_member: StartMember, caplog: pytest.LogCaptureFixture
+) -> None:
+    two = await start_member(2)
+    frame = pack_frame(FrameType.MESSAGE, encode_message(message(2)))
+    recorded = hello().pack() + Confirmation(CHALLENGE, b"").pack() + frame
+    reader, writer = await open_raw(two)
+    writer.write(recorded)
+    assert (await read_whole_reply(reader)).verdict == Verdict.ACCEPTED
+    assert await ends(reader) == b""
+    assert two.recorder.messages == []
+    assert "the response to an old challenge" in caplog.text
+    writer.close()
+
+
 @pytest.mark.parametrize("verdict", [Verdict.UNKNOWN_SENDER, Verdict.REMOVED_SENDER])
 async def test_nothing_is_read_after_the_handshake_of_a_rejected_caller(
     start_member: StartMember, verdict: Verdict

@@ -71,6 +71,13 @@ def test_lost_frames_before_a_durable_record_are_damage() -> None:
     assert damage.offset == record_bytes(400)
 
 
+def test_zeros_inside_a_sector_are_damage() -> None:
+    data = segment(b"a" * 50, b"b" * 50, b"c" * 50)
+    damage = damage_of(put(data, record_bytes(50), bytes(8)))
+    assert not damage.torn
+    assert damage.why == "zeros in place of a frame"
+
+
 def test_the_seed_of_a_segment() -> None:
     parts: list[bytes] = []
     add_record(parts, RecordKind.CRC, crc_body(0xDEADBEEF), crc=0xDEADBEEF, offset=0)
