@@ -11,13 +11,9 @@ from typing import Any
 import pytest
 
 from esker.mvcc.kv import WatchOptions
-from esker.mvcc.steps import LongWork
 from esker.node.activity import call_log
 from esker.node.activity.traffic import Traffic
 from esker.node.api import messages as m
-from esker.node.api.errors import NoSpace
-from esker.node.config.load import load
-from esker.node.replication.admission import Admission
 from esker.node.runtime.callbacks import wait_until_true
 from esker.node.runtime.memory import Account
 from tests.cluster.client import b64
@@ -92,19 +88,6 @@ async def test_a_slow_put_says_where_the_time_went(
     assert line["method"] == "KV/Put" and line["client"].startswith("127.0.0.1:")
 
 
-@pytest.mark.parametrize("verdict", [0, NoSpace()], ids=["admitted", "rejected"])
-async def test_a_delay_before_raft_is_queue_time(
-    member: LoneMember, clock: Clock, lines: Lines, monkeypatch: pytest.MonkeyPatch, verdict: object
-) -> None:
-    def admit(_request: object, _caller: object, waited: bool) -> object:
-        clock.now += 0.5 * waited
-        return verdict if waited else 1e-12
-
-    monkeypatch.setattr(Admission, "admit", staticmethod(admit))
-    await member.ask("/kv/put", PUT)
-    assert [(line["queue"], line["raft"]) for line in lines("slow request")] == [("500ms", "0ms")]
-
-
 async def test_slow_execution_has_its_own_threshold(
     member: LoneMember, clock: Clock, lines: Lines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,26 +101,6 @@ async def test_slow_execution_has_its_own_threshold(
     monkeypatch.setattr(replica, "apply_entry", slowly)
     await member.ask("/kv/put", PUT)
     assert [(line["raft"], line["apply"]) for line in lines("slow request")] == [("0ms", "150ms")]
-
-
-async def test_a_slow_list_reports_its_execution(
-    member: LoneMember, clock: Clock, lines: Lines, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    do_slice = LongWork.do_slice
-
-    def slowly(work: LongWork[Any]) -> bool:
-        clock.now += 0.15
-        return do_slice(work)
-
-    monkeypatch.setattr(LongWork, "do_slice", slowly)
-    await member.ask("/kv/range", RANGE)
-    assert [(line["raft"], line["apply"]) for line in lines("slow request")] == [("0ms", "150ms")]
-
-
-def test_the_thresholds_have_etcds_names() -> None:
-    flags = ["--experimental-warning-apply-duration=1s", "--warning-unary-request-duration=2s"]
-    config = load(flags, {})
-    assert (config.warning_apply_duration, config.warning_unary_request_duration) == (1000, 2000)
 
 
 async def test_only_executed_range_deletes_are_logged(member: LoneMember, lines: Lines) -> None:

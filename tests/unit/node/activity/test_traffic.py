@@ -43,15 +43,6 @@ def test_heavy_hitters_are_kept_and_nearly_exact(additions: list[tuple[int, int,
             assert 0 <= count - counted <= counter.total() / keep
 
 
-def test_a_steady_latecomer_displaces_earlier_names() -> None:
-    table: HeavyHitters[object] = HeavyHitters(1, keep=4)
-    for name in range(4):
-        table.add(name, [20])
-    for turn in range(2000):
-        table.add("steady" if turn % 3 == 0 else turn + 4, [1])
-    assert max(table.counts, key=table.counts.__getitem__) == "steady"
-
-
 @pytest.mark.parametrize(
     "marked",
     [

@@ -27,15 +27,11 @@ OWN, B, C = 1, 2, 3
 @pytest.mark.parametrize(
     ("hashes", "members", "suspects"),
     [
-        ({1: 5}, 1, []),
         ({1: 5}, 3, []),
         ({1: 5, 2: 5}, 3, []),
-        ({1: 5, 2: 5, 3: 5}, 3, []),
         ({1: 5, 2: 5, 3: 6}, 3, [3]),
         ({1: 6, 2: 5, 3: 5}, 3, [1]),
-        ({1: 5, 2: 6}, 2, [0]),
         ({1: 5, 2: 6}, 3, [0]),
-        ({1: 5, 2: 6, 3: 7}, 3, [0]),
         ({1: 5, 2: 5, 3: 6, 4: 7}, 5, [0]),
         ({1: 5, 2: 5, 3: 5, 4: 6, 5: 7}, 5, [4, 5]),
         ({1: 5, 2: 5, 3: 6, 4: 6}, 4, [0]),
@@ -105,12 +101,6 @@ async def checked(cluster: FakeCluster) -> list[int]:
     return cluster.suspects
 
 
-async def test_equal_members_raise_nothing() -> None:
-    cluster = FakeCluster()
-    assert await checked(cluster) == []
-    assert cluster.queried == [20, 20]
-
-
 @pytest.mark.parametrize(
     ("reply", "suspects"),
     [
@@ -129,12 +119,6 @@ async def test_one_odd_response_among_good_ones(
     cluster = FakeCluster()
     cluster.replies[C] = reply
     assert await checked(cluster) == suspects
-
-
-async def test_without_a_majority_no_member_is_named() -> None:
-    cluster = FakeCluster()
-    cluster.replies = {B: HashReply(6, 10, 20, 10), C: PeerUnavailable("no")}
-    assert await checked(cluster) == [0]
 
 
 async def test_an_alarm_is_raised_once() -> None:

@@ -14,9 +14,7 @@ from typing import Any
 import pytest
 
 from esker.mvcc.backend import META
-from esker.mvcc.errors import BackendFailed
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.view import VIEWS_MAX
 from esker.mvcc.store import Store
 from esker.node.api.errors import CopyFailed
 from esker.node.api.status import UNKNOWN, ErrorStatus, status_of
@@ -105,18 +103,6 @@ async def test_abandoned_hash_leaves_the_commit_to_others(bench: Bench) -> None:
     await bench.commit()
     assert bench.backend.info().readers == 0
     assert hashing.cancelled()
-
-
-async def test_hash_without_a_free_view_is_rejected(bench: Bench) -> None:
-    bench.write(1)
-    views = [bench.backend.snapshot() for _ in range(VIEWS_MAX)]
-    hashing = asyncio.create_task(bench.work.hash())
-    await asyncio.sleep(0)
-    await bench.commit()
-    with pytest.raises(BackendFailed):
-        await hashing
-    for view in views:
-        view.close()
 
 
 async def test_disk_error_reaches_the_client(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

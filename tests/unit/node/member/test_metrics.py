@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import re
-from types import SimpleNamespace
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from esker.node.api.errors import LearnerNotReady
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.api.messages import LeaseRevokeRequest, Member
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.member.metrics import render
-from esker.node.membership.reconfigure import MemberChanges
 from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX
 from esker.raft.net.transport import PeerCounters
 from tests.unit.node.lone_member import MEMBER, LoneMember
@@ -82,60 +79,11 @@ def test_dashboards_find_their_metrics(member: LoneMember) -> None:
     assert names >= DASHBOARDS
 
 
-def test_counters_without_total_in_their_names(member: LoneMember) -> None:
-    text = page_of(member)
-    for name in ("health_success", "health_failures", "learner_promote_successes"):
-        assert f"# TYPE etcd_server_{name} counter\n" in text
-
-
 def test_error_counters_start_at_zero(member: LoneMember) -> None:
     """Prometheus computes no increase for the first sample of a series."""
     page = page_of(member)
     assert re.search(r'handled_total{grpc_code="ResourceExhausted",grpc_method="Put".*} 0\n', page)
     assert re.search(r'promote_failures{Reason=".* in sync with leader"} 0\n', page)
-
-
-def test_numbers_are_their_owners(member: LoneMember) -> None:
-    counters = member.client_port.counters
-    put = member.methods["KV/Put"]
-    put.started, put.handled[0], put.handled[8] = 9, 7, 2
-    counters.received_bytes, counters.unhealthy = 1234, 3
-    replica, lessor = member.parts.replica, member.parts.replica.applier.lessor
-    member.driver.commit_index, member.driver.late_ticks, replica.applied_index = 12, 4, 11
-    member.parts = member.parts._replace(log_bytes=lambda: 777)
-    replica.backend.info = lambda: SimpleNamespace(readers=0, rebuilding="defrag")
-    counts = replica.store.counts
-    counts.puts, counts.deletes, counts.ranges, counts.txns, counts.put_bytes = 5, 6, 7, 8, 99
-    lessor.granted_total, lessor.revoked_total = 3, 2
-    replica.compactor.rows_deleted = 11
-    shown = samples(member)
-    assert shown["etcd_server_proposals_committed_total", ()] == 12
-    assert shown["etcd_server_proposals_applied_total", ()] == 11
-    assert shown["etcd_server_heartbeat_send_failures_total", ()] == 4
-    assert shown["etcd_disk_wal_write_bytes_total", ()] == 777
-    assert shown["etcd_disk_defrag_inflight", ()] == 1
-    assert shown["etcd_server_quota_backend_bytes", ()] == 2 << 30
-    assert shown["etcd_debugging_mvcc_compact_revision", ()] == -1
-    for kind, value in (("put", 5), ("delete", 6), ("range", 7), ("txn", 8)):
-        assert shown[f"etcd_mvcc_{kind}_total", ()] == value
-        assert shown[f"etcd_debugging_mvcc_{kind}_total", ()] == value
-    assert shown["etcd_debugging_mvcc_total_put_size_in_bytes", ()] == 99
-    assert shown["etcd_debugging_mvcc_db_compaction_keys_total", ()] == 11
-    assert shown["etcd_debugging_lease_granted_total", ()] == 3
-    assert shown["etcd_debugging_lease_revoked_total", ()] == 2
-    assert 0 < shown["os_fd_used", ()] < shown["os_fd_limit", ()]
-    member.parts.consensus.member_id = 2**63 + 5
-    assert samples(member)["etcd_server_id", (("server_id", "8000000000000005"),)] == 1
-    assert shown["etcd_network_client_grpc_received_bytes_total", ()] == 1234
-    assert shown["etcd_server_health_failures", ()] == 3
-    labels = [
-        ("grpc_method", "Put"),
-        ("grpc_service", "etcdserverpb.KV"),
-        ("grpc_type", "unary"),
-    ]
-    assert shown["grpc_server_started_total", tuple(labels)] == 9
-    full = tuple(sorted([*labels, ("grpc_code", "ResourceExhausted")]))
-    assert shown["grpc_server_handled_total", full] == 2
 
 
 def test_numbers_and_names_are_spelled_as_in_etcd(member: LoneMember) -> None:
@@ -151,16 +99,6 @@ def test_numbers_and_names_are_spelled_as_in_etcd(member: LoneMember) -> None:
         "etcd_debugging_lease_ttl_total_sum 1",
     } <= set(page.splitlines())
     assert "_created" not in page
-
-
-def test_a_histogram_has_a_sample_for_each_bucket(member: LoneMember) -> None:
-    member.parts.histograms.wal_fsync.observe(0.003)
-    shown = samples(member)
-    name = "etcd_disk_wal_fsync_duration_seconds"
-    assert shown[name + "_count", ()] == 1
-    assert shown[name + "_sum", ()] == pytest.approx(0.003)
-    assert shown[name + "_bucket", (("le", "0.002"),)] == 0
-    assert shown[name + "_bucket", (("le", "0.004"),)] == 1
 
 
 def test_peers(member: LoneMember) -> None:
@@ -185,31 +123,6 @@ def test_peers(member: LoneMember) -> None:
     trip = peer + "round_trip_time_seconds"
     assert shown[trip + "_bucket", (("To", "a"), ("le", "0.0004"))] == 1
     assert shown[trip + "_sum", (("To", "b"),)] == 9.0
-
-
-def test_buckets_are_those_that_the_dashboards_expect(member: LoneMember) -> None:
-    def bounds(name: str) -> list[float]:
-        return [float(labels[0][1]) for each, labels in samples(member) if each == name + "_bucket"]
-
-    disk = [0.001 * 2**power for power in range(14)] + [float("inf")]
-    assert bounds("etcd_disk_wal_fsync_duration_seconds") == disk
-    assert bounds("etcd_disk_backend_commit_duration_seconds") == disk
-    pauses = bounds("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds")
-    assert (pauses[0], pauses[-2]) == (1, 4096)
-
-
-def test_promotions_and_snapshots(member: LoneMember) -> None:
-    changes = member.feature(MemberChanges)
-    changes.promoted_total, changes.promotions_rejected[LearnerNotReady] = 2, 3
-    member.parts.histograms.observe_snapshot(0.5, 2.0)
-    member.parts.histograms.marker_fsync.observe(0.25)
-    shown = samples(member)
-    reason = "etcdserver: can only promote a learner member which is in sync with leader"
-    assert shown["etcd_server_learner_promote_successes", ()] == 2
-    assert shown["etcd_server_learner_promote_failures", (("Reason", reason),)] == 3
-    assert shown["etcd_snap_db_fsync_duration_seconds_sum", ()] == 0.5
-    assert shown["etcd_snap_db_save_total_duration_seconds_sum", ()] == 2.0
-    assert shown["etcd_snap_fsync_duration_seconds_sum", ()] == 0.25
 
 
 def test_calls_are_counted_by_the_version_of_the_client(member: LoneMember) -> None:

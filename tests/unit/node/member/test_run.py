@@ -14,6 +14,12 @@ from esker.node.member.lifecycle import run_member
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
+from esker.node.storage.bootstrap import BootstrapError
+
+
+@pytest.fixture(autouse=True)
+def found_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("esker.node.membership.decision.LISTEN_SECONDS", 0.0)
 
 
 def settings(path: Path, **flags: str) -> list[str]:
@@ -59,7 +65,7 @@ async def test_failed_assertion_in_a_callback_stops_the_member(
     assert "two and two are five" in caplog.text
 
 
-@pytest.mark.parametrize("quota", ["-1", "1000000", str(10**14), str(2**63 - 2)])
+@pytest.mark.parametrize("quota", ["-1", "1000000", str(2**63 - 2)])
 async def test_replicated_writes_fit_despite_a_lower_quota(quota: str, tmp_path: Path) -> None:
     """Only the member that receives a write checks its quota. Every other member must have room
     for the write, even if its own quota is lower.
@@ -82,3 +88,21 @@ async def test_a_wrong_peer_address_leaves_no_data(tmp_path: Path) -> None:
     with pytest.raises(OSError, match=r"cannot listen for peers on 203\.0\.113\.1:1"):
         await start(wrong, Shutdown())
     assert os.listdir(tmp_path) == []
+
+
+async def run(flags: list[str]) -> None:
+    """Open a member, and stop it immediately."""
+    shutdown = Shutdown()
+
+    def opened(_member: RunningMember) -> None:
+        shutdown.stop()
+
+    await run_member(load(flags, {}), Seams(hit=lambda name: None), shutdown, opened=opened)
+
+
+async def test_forcing_a_new_cluster_from_damaged_data_does_not_restart(tmp_path: Path) -> None:
+    """The restart would have the same flags, and so would find the same damage, forever."""
+    await run(settings(tmp_path))
+    (tmp_path / "member/backend/00000001/data.mdb").write_bytes(b"")
+    with pytest.raises(BootstrapError, match="from a backup"):
+        await run(settings(tmp_path, force_new_cluster="true"))

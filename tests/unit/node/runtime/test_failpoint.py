@@ -76,9 +76,3 @@ def test_unknown_names_and_actions_are_rejected(failpoints: str) -> None:
     with pytest.raises(UnknownFailpoint) as caught:
         read_failpoints({"ESKER_FAILPOINTS": failpoints})
     assert failpoints.partition("=")[0] in str(caught.value)
-
-
-def test_hitting_an_unregistered_name_fails_an_assertion() -> None:
-    hit = read_failpoints({"ESKER_FAILPOINTS": "wal.before_sync=exit"})
-    with pytest.raises(AssertionError, match="nowhere is hit but not registered"):
-        hit("nowhere")

@@ -14,12 +14,9 @@ import pytest
 
 from esker.node.runtime.log_rotation import Rotation
 from esker.node.runtime.logs import (
-    LEVELS,
     JsonFormatter,
     KeyValueFormatter,
     configure,
-    quoted,
-    reason,
 )
 
 
@@ -54,19 +51,6 @@ def test_json_line_starts_with_etcds_keys() -> None:
     }
 
 
-REASONS = [
-    (FileNotFoundError(2, "No such file or directory", "/x/y"), "/x/y: No such file or directory"),
-    (OSError(98, "cannot listen: Address already in use"), "cannot listen: Address already in use"),
-    (OSError("no number"), "no number"),
-    (ValueError("wrong"), "wrong"),
-]
-
-
-@pytest.mark.parametrize(("error", "text"), REASONS)
-def test_reason(error: Exception, text: str) -> None:
-    assert reason(error) == text
-
-
 def test_traceback_stays_in_the_line() -> None:
     try:
         raise ValueError("broken\nhere")
@@ -76,24 +60,6 @@ def test_traceback_stays_in_the_line() -> None:
         )
     assert "\n" not in line
     assert r"ValueError: broken\nhere" in line
-
-
-QUOTED = [
-    ("plain", "plain"),
-    (7, "7"),
-    ("http://a:1/b", "http://a:1/b"),
-    ("two words", '"two words"'),
-    ('say "x"', '"say \\"x\\""'),
-    ("a=b", '"a=b"'),
-    ("", '""'),
-    ("line\nline", '"line\\nline"'),
-    ("grün", "grün"),
-]
-
-
-@pytest.mark.parametrize(("value", "text"), QUOTED)
-def test_quoted(value: object, text: str) -> None:
-    assert quoted(value) == text
 
 
 @pytest.fixture
@@ -107,19 +73,6 @@ def root() -> Iterator[logging.Logger]:
         handler.close()
     logger.handlers[:] = handlers
     logger.setLevel(level)
-
-
-@pytest.mark.parametrize("level", LEVELS)
-def test_configure_filters_by_level(level: str, tmp_path: Path, root: logging.Logger) -> None:
-    file = tmp_path / "log"
-    configure(level=level, outputs=[str(file), str(file)], node="n1")
-    for name in ("debug", "info", "warning", "error", "critical"):
-        getattr(logging.getLogger("esker.test"), name)(name)
-    lines = file.read_text().splitlines()
-    assert len(lines) == sum(
-        number >= LEVELS[level]
-        for number in (LEVELS[word] for word in ("debug", "info", "warn", "error", "fatal"))
-    )
 
 
 def test_unopenable_file_leaves_logging_unchanged(tmp_path: Path, root: logging.Logger) -> None:

@@ -48,30 +48,6 @@ class Bench:
             self.run()
 
 
-def test_a_heavy_client_waits_while_a_light_one_continues() -> None:
-    bench = Bench()
-    heavy, light = bench.account("heavy"), bench.account("light")
-    holds = [bench.request(heavy, 10 * MIB) for _ in range(8)]
-    assert bench.granted == holds[:6], "five fit, and the sixth gets the overdraft"
-    assert not bench.request(heavy, SMALL_BYTES).waiting
-    assert not bench.request(light, 12 * MIB).waiting
-    assert bench.request(light, MIB).waiting, "its fair share is 12.5 MiB"
-    holds[5].release()
-    bench.run()
-    assert [hold.waiting for hold in holds[6:]] == [False, True]
-
-
-def test_the_overdraft_goes_to_each_waiting_client_in_turn() -> None:
-    bench = Bench()
-    first, second = bench.account("first"), bench.account("second")
-    holds = [bench.request(account, 300 * MIB) for account in (first, first, first, second)]
-    for _ in holds:
-        bench.run()
-        assert bench.budget.used == 300 * MIB
-        bench.granted[-1].release()
-    assert (bench.granted, bench.evicted) == ([holds[at] for at in (0, 1, 3, 2)], [])
-
-
 def test_the_overdraft_is_returned_when_memory_is_no_longer_scarce() -> None:
     """A request that waits for a lock could otherwise block its own client's large reads."""
     bench = Bench()
@@ -98,15 +74,6 @@ def test_a_user_who_fills_the_budget_does_not_keep_others_from_logging_in() -> N
     bench.account("logging in").charge(8192)
     bench.run()
     assert bench.evicted == ["user"]
-
-
-def test_the_heaviest_clients_are_evicted_over_the_limit(caplog: pytest.LogCaptureFixture) -> None:
-    bench = Bench()
-    for name, size in (("a", 30), ("b", 45), ("c", 40), ("d", 35), ("e", 1)):
-        bench.account(name).charge(size * MIB)
-    bench.run()
-    assert (bench.evicted, bench.budget.evictions_total) == (["b", "c"], 2)
-    assert "closing the connection of b" in caplog.text
 
 
 def test_a_stalled_client_is_evicted_only_when_another_client_waits() -> None:

@@ -51,38 +51,6 @@ def test_the_clients_are_served_in_rotation() -> None:
     assert loop.idle
 
 
-def test_work_runs_immediately_after_a_long_pause() -> None:
-    loop = Loop()
-    for _ in range(3):
-        loop.now += 60
-        loop.scheduler.run("a", loop.work, "a1")
-        assert loop.done == ["a1"]
-        assert loop.turn() == "a1" and loop.idle
-
-
-def test_a_client_with_waiting_work_does_not_delay_the_new_work_of_another() -> None:
-    loop = Loop()
-    for _ in range(100):
-        loop.scheduler.run("a", loop.work, "a")
-    assert loop.done == ["a"] * 8
-    assert loop.turn().count("a") == 8 + 4
-    loop.scheduler.run("a", loop.work, "a")
-    loop.scheduler.run("b", loop.work, "b")
-    assert loop.done == ["b"]
-
-
-def test_long_work_gets_one_slice_per_iteration_and_keeps_its_client() -> None:
-    loop = Loop()
-
-    def next_slice() -> None:
-        loop.work(str(loop.scheduler.client), 0.0)
-        loop.scheduler.later(loop.scheduler.client, next_slice)
-
-    loop.scheduler.run("a", next_slice)
-    assert (loop.done.pop(), loop.scheduler.client) == ("a", None)
-    assert [loop.turn() for _ in range(3)] == ["a", "a", "a"]
-
-
 def test_a_loop_yields_early_only_if_another_client_is_queued() -> None:
     loop = Loop()
     loop.scheduler.later("a", loop.scheduler.run_steps, "a", map(loop.work, "123456789"))

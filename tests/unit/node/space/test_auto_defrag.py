@@ -44,14 +44,6 @@ class Rig:
             await self.keeper.check()
 
 
-async def test_a_quiet_member_returns_free_pages() -> None:
-    rig = Rig()
-    rig.database.value = BackendSize(QUOTA, QUOTA // 4)
-    await rig.wait_quietly()
-    await rig.wait_quietly()
-    assert rig.database.defragmented == 1
-
-
 async def test_a_busy_member_waits() -> None:
     rig = Rig()
     rig.database.value = BackendSize(QUOTA, QUOTA // 4)

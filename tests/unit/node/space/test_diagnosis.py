@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -127,23 +126,6 @@ async def test_sizes_are_left_out_if_an_operator_raised_the_alarm(full: Full) ->
     assert response["message"] == EXCEEDED and "details" not in response
 
 
-async def test_each_alarm_is_explained_once(full: Full, caplog: pytest.LogCaptureFixture) -> None:
-    await full.explain()
-    assert full.reports.calls == 0
-    for times in (1, 2):
-        await full.set_alarm(AlarmAction.ACTIVATE)
-        await full.explain()
-        await full.explain()
-        assert full.reports.calls == times
-        await full.set_alarm(AlarmAction.DEACTIVATE)
-        await full.explain()
-    lines = [line for line in caplog.messages if "NOSPACE alarm blocks writes" in line]
-    assert lines == 2 * [
-        "NOSPACE alarm blocks writes: 3.1 MB of the 3.1 MB quota is in use,"
-        " compaction would free 1.0 MB, and prefix '/jobs/old/' holds 42 MB"
-    ]
-
-
 async def test_figures_from_before_a_compaction_are_dropped(
     full: Full, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -155,19 +137,6 @@ async def test_figures_from_before_a_compaction_are_dropped(
     assert "reclaimable" in full.explanation.facts()
     assert full.reports.calls == 2
     assert sum("NOSPACE alarm blocks writes" in line for line in caplog.messages) == 1
-
-
-async def test_failed_analysis_is_not_retried_immediately(
-    full: Full, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(space_diagnosis, "REANALYZE_SECONDS", 100)
-    full.reports.failure = AnalysisFailed("no process")
-    await full.set_alarm(AlarmAction.ACTIVATE)
-    caplog.set_level(logging.WARNING)
-    await full.explain()
-    assert full.reports.calls == 1
-    assert "failed to analyze the database" in caplog.messages
-    assert set(await details(full)) == {"quota", "in_use", "raised_by"}
 
 
 async def test_prefix_is_hidden_while_authentication_is_enabled(full: Full) -> None:

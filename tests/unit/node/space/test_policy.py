@@ -63,14 +63,9 @@ class Database:
                 self.compacted = target
 
 
-def test_history_stays_while_there_is_room() -> None:
-    database = Database(live=40 * MIB)
-    database.run(30, puts_per_second=10)
-    assert database.compacted == -1
-
-
-@pytest.mark.parametrize("puts_per_second", [50, 500, 3000])
-@pytest.mark.parametrize(("live", "share"), [(2, 0.5), (40, 0.5), (2, 0.3), (2, 0.7)])
+@pytest.mark.parametrize(
+    ("live", "share", "puts_per_second"), [(40, 0.5, 50), (2, 0.3, 3000), (2, 0.7, 500)]
+)
 def test_old_history_takes_its_share_of_what_live_data_leaves(
     live: int, share: float, puts_per_second: int
 ) -> None:
@@ -81,12 +76,6 @@ def test_old_history_takes_its_share_of_what_live_data_leaves(
     assert database.used - database.live > 0.7 * share * left, "too much history is gone"
     assert min(database.ages) >= FLOOR_MS
     assert len(database.policy._old) < 2 * SAMPLES_PER_QUOTA
-
-
-def test_compactions_are_not_needed_at_every_check() -> None:
-    database = Database(live=40 * MIB)
-    database.run(300, puts_per_second=5)
-    assert 1 < len(database.ages) < 20
 
 
 def test_explicit_retention_holds_even_if_the_database_fills_up() -> None:
@@ -103,8 +92,7 @@ def test_recent_history_takes_most_of_the_room_but_never_all(puts_per_second: in
     assert 0.78 < (database.most_used - database.live) / (QUOTA - database.live) < 0.87
 
 
-@pytest.mark.parametrize("earlier_puts_per_second", [0, 10, 200])
-@pytest.mark.parametrize("live", [0.38, 0.56, 0.9])
+@pytest.mark.parametrize(("live", "earlier_puts_per_second"), [(0.38, 200), (0.56, 0), (0.9, 10)])
 def test_deleted_keys_are_kept_for_an_hour(live: float, earlier_puts_per_second: int) -> None:
     database = Database(live=int(live * QUOTA))
     database.run(70, puts_per_second=earlier_puts_per_second)

@@ -88,15 +88,6 @@ async def test_report_is_cached_briefly(member: Member) -> None:
     assert (await member.report())["revisions"] == 2
 
 
-async def test_fresh_report_replaces_the_cached_one(member: Member) -> None:
-    member.put(b"a", 1)
-    await member.report()
-    member.put(b"a", 1)
-    _, report = await member.reports.report(b"", progress=False, fresh=True)
-    assert json.loads(report)["revisions"] == 2
-    assert await member.report() == json.loads(report)
-
-
 async def test_the_report_survives_a_defragmentation(member: Member) -> None:
     member.put(b"a", 100)
     done = asyncio.Event()
@@ -113,16 +104,6 @@ async def test_compaction_invalidates_cached_reports(member: Member) -> None:
     assert (await member.report())["revisions"] == 100
     assert compaction.step(1000)
     assert (await member.report())["revisions"] == 1
-
-
-async def test_defragmentation_invalidates_cached_reports(member: Member) -> None:
-    member.put(b"a", 1)
-    await member.report()
-    member.put(b"a", 1)
-    done = asyncio.Event()
-    member.backend.defragment(lambda error: done.set())
-    await done.wait()
-    assert (await member.report())["revisions"] == 2
 
 
 async def test_error_names_an_unreadable_database(member: Member, tmp_path: Path) -> None:

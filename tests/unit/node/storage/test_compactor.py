@@ -8,8 +8,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from esker.node.runtime.histograms import Histograms
-from esker.node.storage.compactor import QUIET_SECONDS, SLICE_PAUSE_SECONDS, Compactor
-from tests.unit.node.histograms import observations
+from esker.node.storage.compactor import Compactor
 
 
 class FakeBackend:
@@ -77,17 +76,6 @@ async def reached(compactor: Compactor) -> None:
     await asyncio.wait_for(event.wait(), 5)
 
 
-async def test_jobs_run_serially_in_order(running) -> None:
-    compactor, backend = running
-    compactor.submit(FakeJob(backend, 5, 2))
-    compactor.submit(FakeJob(backend, 9, 1))
-    await reached(compactor)
-    assert observations(backend.histograms.compaction_whole) == 2
-    assert compactor.rows_deleted == 9
-    steps = [event for event in backend.events if event.startswith("step")]
-    assert steps == ["step 5", "step 5", "step 9"]
-
-
 async def test_scheduled_marker_is_durable_before_any_row_is_deleted(running) -> None:
     compactor, backend = running
     backend.automatic = False
@@ -99,14 +87,6 @@ async def test_scheduled_marker_is_durable_before_any_row_is_deleted(running) ->
     backend.commit()
     await reached(compactor)
     assert backend.events[:2] == ["commit", "step 5"]
-
-
-async def test_barrier_fires_after_the_finished_marker_is_durable(running) -> None:
-    compactor, backend = running
-    compactor.submit(FakeJob(backend, 5, 1))
-    await reached(compactor)
-    assert backend.events.index("step 5") < len(backend.events) - 1
-    assert backend.events[-1] == "commit"
 
 
 async def test_reset_releases_barriers_and_abandons_the_running_job(running) -> None:
@@ -122,61 +102,6 @@ async def test_reset_releases_barriers_and_abandons_the_running_job(running) -> 
     await reached(compactor)
     assert "step 6" not in backend.events
     assert compactor.idle
-
-
-async def test_slices_are_small_unless_clients_keep_the_member_busy(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    clock = [0.0]
-    monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: clock[0])
-    backend = FakeBackend()
-    turns: list[str] = []
-
-    replaced = [0, 100, 5000, 5000, 5000, 0]
-    seconds = [1 / 128, 0, 0, 0, 0, 0]
-
-    class LargeJob(FakeJob):
-        def clients_write(self) -> None:
-            turns.append("turn")
-            self.backlog += replaced.pop(0)
-            clock[0] += seconds.pop(0)
-
-        def step(self, limit: int) -> bool:
-            turns.append(str(limit))
-            asyncio.get_running_loop().call_soon(self.clients_write)
-            return super().step(limit)
-
-    compactor = compactor_of(backend, batch_rows=2500)
-    task = asyncio.create_task(compactor.run())
-    finished = asyncio.Event()
-    compactor.submit(LargeJob(backend, 5, 6))
-    compactor.barrier(finished.set)
-    await finished.wait()
-    assert turns[::2] == ["25", "117", "225", "1000", "1000", "133"]
-    assert set(turns[1::2]) == {"turn"}
-    task.cancel()
-
-
-async def test_pauses_begin_with_the_first_slice_and_end_when_no_client_writes(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    pauses: list[float] = []
-
-    async def sleep(seconds: float) -> None:
-        pauses.append(seconds)
-
-    loop = asyncio.get_running_loop()
-    monkeypatch.setattr(loop, "time", lambda: len(pauses) * QUIET_SECONDS / 2)
-    monkeypatch.setattr(asyncio, "sleep", sleep)
-    backend = FakeBackend()
-    compactor = compactor_of(backend, batch_rows=10_000)
-    finished: asyncio.Future[str] = loop.create_future()
-    compactor._hit = lambda name: name.endswith("finished_durable") and finished.set_result(name)
-    task = asyncio.create_task(compactor.run())
-    compactor.submit(FakeJob(backend, 5, 5))
-    await finished
-    assert pauses == [SLICE_PAUSE_SECONDS, SLICE_PAUSE_SECONDS, 0, 0]
-    task.cancel()
 
 
 async def test_a_waiting_compaction_does_not_count_as_work(

@@ -18,6 +18,11 @@ from esker.node.storage import file_guard
 from esker.node.storage.file_guard import FilesGone
 
 
+@pytest.fixture(autouse=True)
+def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(file_guard, "CHECK_SECONDS", 0)
+
+
 async def failure_after(root: Path, change: Callable[[], object]) -> Exception:
     for folder in ("wal", "backend"):
         (root / "member" / folder).mkdir(parents=True)

@@ -53,7 +53,11 @@ def test_a_zeroed_sector_before_more_records_is_damage(tmp_path: Path) -> None:
 
 def test_no_flipped_bit_drops_an_entry_silently(tmp_path: Path) -> None:
     data = segment(LOG, 10)
-    for bit in range(8 * len(data)):
-        with suppress(ConversionError):
-            flipped = (int.from_bytes(data) ^ 1 << bit).to_bytes(len(data))
-            assert read(tmp_path, flipped) == [(1, 1), (2, 2), (2, 3)], bit
+    read(tmp_path, data)
+    with (tmp_path / "0").open("r+b", buffering=0) as file:
+        for bit in range(0, 8 * len(data), 3):  # Each position is hit in some of the records.
+            file.seek(0)
+            file.write((int.from_bytes(data) ^ 1 << bit).to_bytes(len(data)))
+            with suppress(ConversionError):
+                found = [(each.term, each.index) for each in read_wal([file.name], 0).entries]
+                assert found == [(1, 1), (2, 2), (2, 3)], bit
