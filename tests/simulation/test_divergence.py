@@ -20,8 +20,8 @@ from esker.mvcc.backend import KEY
 from esker.node.api.messages import PutRequest
 from tests.simulation.planted import planted
 from tests.simulation.planted_bugs import Bug, Change
+from tests.simulation.scenario import changed, founded, leading, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember
-from tests.simulation.test_membership import changed, founded, leading, simulate, until
 
 COMPACTING = ("--snapshot-count=5", "--snapshot-catchup-entries=2")
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from functools import partial
-from random import Random
 from typing import Any
 
 import pytest
@@ -13,73 +11,16 @@ import pytest
 from esker.node.apply import schema
 from esker.node.apply.requests import CLUSTER
 from esker.node.apply.responses import MembersResponse
-from esker.node.member.parts import Parts
-from tests.simulation.journal import Journal
+from tests.simulation.scenario import (
+    SETTINGS,
+    changed,
+    founded,
+    leading,
+    simulate,
+    until,
+)
 from tests.simulation.sim_cluster import SimCluster, SimMember
-from tests.simulation.sim_loop import SimLoop
 from tests.simulation.sim_network import peer_url
-
-SETTINGS = ["--heartbeat-interval=20", "--election-timeout=200", "--strict-reconfig-check=false"]
-
-
-class SilentObserver:
-    """An observer that ignores all events."""
-
-    def opened(self, member: SimMember, parts: Parts) -> None:
-        pass
-
-    def ended(self, member: SimMember, left: list[str]) -> None:
-        pass
-
-
-def simulate(scenario: Callable[[SimCluster], Coroutine[None, None, None]], seed: int = 1) -> None:
-    """Run `scenario` on a new cluster, and then kill the members."""
-    loop = SimLoop()
-    cluster = SimCluster(loop, Random(seed), Journal(loop.time), SilentObserver())
-
-    async def bounded() -> None:
-        try:
-            await scenario(cluster)
-        finally:
-            for each in cluster.members.values():
-                each.crash(power=False)
-            await asyncio.sleep(0)
-
-    try:
-        loop.run_until_complete(bounded())
-    finally:
-        loop.close()
-    assert not loop.errors
-
-
-async def until(holds: Callable[[], object], poll_seconds: float = 0.05) -> None:
-    async with asyncio.timeout(20):
-        while not holds():  # noqa: ASYNC110 - no event to wait for
-            await asyncio.sleep(poll_seconds)
-
-
-async def founded(cluster: SimCluster, size: int, *more: str) -> SimMember:
-    """Start a cluster with extra settings `more`, wait until it serves, and return the leader."""
-    cluster.found(size, [*SETTINGS, *more])
-    for each in cluster.members.values():
-        each.start()
-    await until(lambda: cluster.leader and all(m.listening for m in cluster.members.values()))
-    assert cluster.leader is not None
-    return cluster.leader
-
-
-async def changed(cluster: SimCluster, change: Callable[[Parts], Awaitable[object]]) -> None:
-    """Run an admin call on the leader."""
-    leader = cluster.leader
-    assert leader is not None
-    future: asyncio.Future[object] = cluster.loop.create_future()
-
-    async def call() -> object:
-        return await change(leader.parts)
-
-    leader.spawn(call, future.set_result)
-    result = await future
-    assert not isinstance(result, Exception), result
 
 
 async def added(cluster: SimCluster, name: str, *, is_learner: bool = False) -> SimMember:
@@ -91,13 +32,6 @@ async def added(cluster: SimCluster, name: str, *, is_learner: bool = False) -> 
     member.start()
     await until(lambda: member.serving and member.parts.consensus.applied_index > 1)
     return member
-
-
-async def leading(cluster: SimCluster, member: SimMember) -> None:
-    leader = cluster.leader
-    assert leader is not None
-    leader.call(leader.parts.driver.transfer_leader, member.number)
-    await until(lambda: member.parts.consensus.is_leader)
 
 
 async def led_by_a_new_member(cluster: SimCluster) -> None:

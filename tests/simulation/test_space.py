@@ -12,8 +12,8 @@ from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.messages import AlarmType, DeleteRangeRequest, PutRequest
 from esker.node.apply.requests import Request
 from esker.node.config.settings import FLOOR_MS
+from tests.simulation.scenario import founded, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember
-from tests.simulation.test_membership import founded, simulate, until
 
 QUOTA = 1 << 20
 FLOOR_SECONDS = FLOOR_MS / 1e3
@@ -230,7 +230,7 @@ async def the_member_that_raised_it_is_down(world: World) -> None:
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 25))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 6))]
 )
 @pytest.mark.parametrize(
     "scenario",

@@ -23,18 +23,11 @@ from esker.raft.core.message import Message, MessageType
 from tests.simulation.history import History
 from tests.simulation.keeper import Keeper
 from tests.simulation.sabotage import Saboteur
+from tests.simulation.scenario import SETTINGS, SilentObserver, changed, founded, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
 from tests.simulation.sim_network import peer_url
 from tests.simulation.swarm import draw
 from tests.simulation.test_divergence import kill, put
-from tests.simulation.test_membership import (
-    SETTINGS,
-    SilentObserver,
-    changed,
-    founded,
-    simulate,
-    until,
-)
 
 Setup = Callable[[SimCluster], Awaitable[SimMember]]
 """Starts a cluster of three voters, and returns X, which is not running yet."""
