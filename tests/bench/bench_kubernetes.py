@@ -64,7 +64,7 @@ from tests.bench.bench_cluster import environment
 from tests.bench.kubernetes_traffic import ApiServers, Lists, Load, Request, Snapshot, arrivals
 from tests.cluster.certificates import Authority
 from tests.cluster.harness import Member
-from tests.cluster.test_tls import context_of, secure_cluster
+from tests.cluster.secure import context_of, secure_cluster
 
 FLAGS = {"quota-backend-bytes": str(8 << 30), "auto-compaction-retention": "0"}
 START_SECONDS = 300.0

@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.browser.page import Page
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.test_members import add, eventually, newcomer
+from tests.cluster.operating import add, eventually, newcomer
 
 VIEWS = {"space": "The largest histories", "data/app/?key=app/color": "crimson", "now": "app/color"}
 """The views other than Cluster, and a text that each shows once it has loaded `write_key`'s key."""

@@ -9,8 +9,8 @@ from selenium.webdriver import ActionChains
 from tests.browser.page import Page
 from tests.browser.test_eskerctl_ui import eskerctl_ui
 from tests.cluster.conftest import NewCluster
+from tests.cluster.etcd_programs import running_etcd
 from tests.cluster.harness import wait_until
-from tests.cluster.space_stories.story import running_etcd
 
 REQUESTS, DISK = '.chart[data-id="Requests"]', '.chart[data-id="Disk, p99"]'
 SERVE_HISTORY = """
@@ -61,7 +61,7 @@ def test_spans_axes_and_the_pointer(new_cluster: NewCluster, page: Page) -> None
 
 def test_for_etcd_the_page_collects_what_it_can(page: Page, tmp_path: Path) -> None:
     with (
-        running_etcd(tmp_path, {}) as etcd,
+        running_etcd(tmp_path) as etcd,
         eskerctl_ui(tmp_path, "--endpoints", etcd.client_url) as url,
     ):
         page.visit(url, "cluster")

@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.browser.page import Page
 from tests.browser.test_eskerctl_ui import eskerctl_ui
 from tests.cluster.conftest import NewCluster
-from tests.cluster.space_stories.story import running_etcd
+from tests.cluster.etcd_programs import running_etcd
 from tests.cluster.test_eskerctl_undo import contents, fill_and_delete
 from tests.etcd_snapshots import unpack
 
@@ -75,7 +75,7 @@ def test_a_prefix(new_cluster: NewCluster, page: Page) -> None:
 
 def test_etcd(page: Page, tmp_path: Path) -> None:
     with (
-        running_etcd(tmp_path, {}) as etcd,
+        running_etcd(tmp_path) as etcd,
         eskerctl_ui(tmp_path, f"--endpoints={etcd.client_url}") as url,
     ):
         page.visit(url, f"data/?rev={fill_and_delete(etcd, 3)}")

@@ -15,8 +15,8 @@ from selenium.webdriver import ActionChains
 from tests.browser.page import Page
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
+from tests.cluster.etcd_programs import running_etcd
 from tests.cluster.harness import wait_until
-from tests.cluster.space_stories.story import running_etcd
 from tests.etcd_snapshots import unpack
 
 ESKERCTL = (sys.executable, "-m", "esker.ctl")
@@ -83,7 +83,7 @@ def test_a_snapshot_that_is_full_of_leases(page: Page, tmp_path: Path) -> None:
 
 
 def test_a_full_etcd_without_its_gateway(page: Page, tmp_path: Path) -> None:
-    with running_etcd(tmp_path, {"quota-backend-bytes": "2000000"}) as etcd:
+    with running_etcd(tmp_path, quota_backend_bytes=2_000_000) as etcd:
         with pytest.raises(ApiError, match="space exceeded"):
             for _ in range(1000):
                 etcd.client.put(b"color", b"x" * 100_000)

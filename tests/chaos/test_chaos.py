@@ -16,11 +16,12 @@ from tests.chaos.verdict import judge
 from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.harness import wait_until
 
-pytestmark = [pytest.mark.gate, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 
 NEAR = ("kill-leader", "kill-all", "isolate-leader", "mute-leader", "bridge", "replace-member")
 
 
+@pytest.mark.gate
 def test_a_short_run_is_legal(tmp_path: Path) -> None:
     settings = Settings(seconds=25, seed=1, rate=80, writers=4, hold_seconds=(1, 2), only=NEAR)
     report, history = run(settings, tmp_path / "members")

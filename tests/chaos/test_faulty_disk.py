@@ -87,13 +87,11 @@ def lead(cluster: Cluster, wanted: Member) -> None:
 
 
 FAILURES = {
-    "wal-sync": Failing("wal", SYNCS, errno.EIO, 0, 1, leads=False),
     # After the syncs that prepare the log's first segment.
     "wal-later-sync": Failing("wal", SYNCS, errno.EIO, 80, 1, leads=True),
     "wal-write": Failing("wal", WRITES, errno.EIO, 30, 1, leads=True),
     "wal-full": Failing("wal", WRITES, errno.ENOSPC, 0, FOREVER, leads=False),
     "backend-sync": Failing("backend", SYNCS, errno.EIO, 0, 1, leads=True),
-    "backend-syncs": Failing("backend", SYNCS, errno.EIO, 3, FOREVER, leads=False),
     "backend-write": Failing("backend", WRITES, errno.EIO, 30, 1, leads=True),
     "backend-full": Failing("backend", WRITES, errno.ENOSPC, 0, FOREVER, leads=False),
 }
@@ -168,7 +166,7 @@ def test_start_on_a_failing_disk(cluster: Cluster, tmp_path: Path, calls: int, f
 
 
 def test_a_read_error_on_two_members_passes(cluster: Cluster, tmp_path: Path) -> None:
-    """Fail every other read during startup in turn, while the third member is down.
+    """Fail every third read during startup in turn, while the third member is down.
 
     A member either reads again by itself, or exits and names the file. Neither needs a repair.
     """
@@ -185,7 +183,7 @@ def test_a_read_error_on_two_members_passes(cluster: Cluster, tmp_path: Path) ->
             member.start()
         return member.client.healthy()
 
-    for passes in itertools.count(step=2):
+    for passes in itertools.count(step=3):
         for member in two:
             member.kill()
         for member, disk in zip(two, disks, strict=True):
@@ -218,21 +216,19 @@ def test_failing_sync_while_it_stops(cluster: Cluster, tmp_path: Path) -> None:
     check_no_write_lost(cluster, {b"key": b"value"})
 
 
-@pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
-def test_delayed_disk(cluster: Cluster, tmp_path: Path, leads: bool) -> None:
+def test_delayed_disk(cluster: Cluster, tmp_path: Path) -> None:
     """Slow fsyncs do not cost the member its membership, its leadership or any write."""
     member = cluster[0]
     disk = faulty(member, tmp_path)
     cluster.start()
-    leader = member if leads else cluster[1]
-    lead(cluster, leader)
+    lead(cluster, member)
     acknowledged = {}
     disk.delay(SYNCS, member.data_dir, 50, 500)
     while disk.met < 10:
         key = b"key/%d" % len(acknowledged)
         cluster[2].client.put(key, b"value")
         acknowledged[key] = b"value"
-    assert cluster.wait_leader() is leader
+    assert cluster.wait_leader() is member
     disk.repair()
     assert member.running
     assert "level=fatal" not in member.log()

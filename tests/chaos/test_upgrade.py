@@ -20,9 +20,9 @@ from tests.chaos.run import complaints, settle
 from tests.chaos.verdict import judge
 from tests.cluster.eskerctl import environment, ok
 from tests.cluster.harness import ROOT, Cluster, Member, wait_until
+from tests.cluster.logins import switch_on
+from tests.cluster.operating import add, eventually, newcomer
 from tests.cluster.storage_faults import all_vote
-from tests.cluster.test_auth import switch_on
-from tests.cluster.test_members import add, eventually, newcomer
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(600)]
 

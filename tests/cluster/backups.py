@@ -22,7 +22,7 @@ from esker.mvcc.revision import is_tombstone
 from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdKeyValue
 from tests.cluster.client import NO_RESPONSE, ApiError, Client, KeyValue, b64
-from tests.cluster.eskerctl import environment, ok
+from tests.cluster.eskerctl import all_of, environment, ok
 from tests.cluster.harness import ROOT, Cluster, Member, free_port, wait_until
 
 State = dict[bytes, KeyValue]
@@ -191,3 +191,7 @@ class ModelWriter:
         old = state.get(key, KeyValue(key, b"", revision, 0, 0, 0))
         state[key] = KeyValue(key, value, old.create_revision, revision, old.version + 1, lease)
         return {"request_put": {"key": b64(key), "value": b64(value), "lease": lease}}
+
+
+def new_backup(tmp_path: Path, cluster: Cluster, *flags: str) -> BackupProcess:
+    return BackupProcess(tmp_path / "backup", all_of(cluster), tmp_path / "backup.log", *flags)

@@ -170,6 +170,9 @@ class Client:
     def compact(self, revision: int, *, physical: bool = False) -> None:
         self.call("kv/compaction", {"revision": revision, "physical": physical})
 
+    def grant(self, ttl: int, lease: int = 0) -> int:
+        return int(self.call("lease/grant", {"TTL": ttl, "ID": lease})["ID"])
+
     def keep_alive(self, lease: int) -> int:
         """Renew a lease. Return its TTL, or 0 if it no longer exists."""
         body = json.dumps({"ID": lease}).encode()

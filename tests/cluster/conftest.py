@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import PATIENT, Cluster
+from tests.cluster.harness import PATIENT, Cluster, Member
 
 NewCluster = Callable[..., Cluster]
 
@@ -48,3 +48,25 @@ def patient_cluster(new_cluster: NewCluster) -> Cluster:
     for member in cluster.members[1:]:
         member.flags |= PATIENT
     return cluster.start()
+
+
+@pytest.fixture
+def alone(new_cluster: NewCluster) -> Member:
+    """A new cluster's only member. Use it unless replication matters."""
+    return new_cluster(1).start()[0]
+
+
+@pytest.fixture(scope="session")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("shared"), 1) as cluster:
+        yield cluster.start()
+
+
+@pytest.fixture
+def shared(request: pytest.FixtureRequest, shared_cluster: Cluster) -> Member:
+    """A member without keys or leases, at any revision. A test must change nothing else."""
+    request.node.clusters = [shared_cluster]
+    (member,) = shared_cluster
+    member.expire_leases()
+    member.client.delete(b"\0", b"\0")
+    return member

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple, Self
 
 from tests.cluster.harness import ROOT, Cluster, wait_until
+
+SECONDS = 60
 
 
 class Done(NamedTuple):
@@ -23,18 +29,46 @@ def environment(**extra: str) -> dict[str, str]:
     return {**inherited, **extra}
 
 
+_FORKS = multiprocessing.get_context("forkserver")
+"""Importing eskerctl takes ten times as long as most commands, so a server does that once."""
+_FORKS.set_forkserver_preload(
+    [__name__, "esker.ctl.__main__"]
+    + [f"esker.ctl.commands.{name}" for name in ("auth", "backup", "doctor", "snapshot", "space")]
+)
+
+
+def _forked(arguments: Sequence[str], variables: dict[str, str], cwd: Path, files: Path) -> None:
+    from esker.ctl.__main__ import main
+
+    os.chdir(cwd)
+    os.environ.clear()
+    os.environ.update(variables)
+    for number in range(3):
+        os.dup2(os.open(files / str(number), os.O_RDWR | os.O_APPEND), number)
+    sys.stdin, sys.argv[1:] = os.fdopen(0), arguments
+    main()
+
+
 def run(*arguments: str, at: str = "", stdin: str = "", program: tuple[str, ...] = ()) -> Done:
     """Run one command, with `at` as its endpoints."""
-    done = subprocess.run(
-        [*(program or (sys.executable, "-m", "esker.ctl")), *arguments],
-        cwd=ROOT,
-        input=stdin.encode(),
-        capture_output=True,
-        env=environment(ESKERCTL_ENDPOINTS=at) if at else environment(),
-        timeout=60,
-        check=False,
-    )
-    return Done(done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode())
+    variables = environment(ESKERCTL_ENDPOINTS=at) if at else environment()
+    if program:
+        options = {"input": stdin, "env": variables, "errors": "replace", "timeout": SECONDS}
+        done = subprocess.run(
+            [*program, *arguments], cwd=ROOT, capture_output=True, check=False, **options
+        )
+        return Done(done.returncode, done.stdout, done.stderr)
+    with TemporaryDirectory() as directory:
+        streams = [Path(directory, str(number)) for number in range(3)]
+        for stream, text in zip(streams, (stdin, "", ""), strict=True):
+            stream.write_text(text)
+        process = _FORKS.Process(target=_forked, args=(arguments, variables, ROOT, Path(directory)))
+        process.start()
+        process.join(SECONDS)
+        code = process.exitcode
+        process.kill()
+        assert code is not None, f"eskerctl {' '.join(arguments)} is still running"
+        return Done(code, *(each.read_bytes().decode(errors="replace") for each in streams[1:]))
 
 
 def ok(*arguments: str, at: str, stdin: str = "") -> str:

@@ -13,13 +13,14 @@ from __future__ import annotations
 import lzma
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, Member
 
 
 class Programs(NamedTuple):
@@ -80,3 +81,14 @@ def reference_output(recording: Path, run: Callable[[], str]) -> str:
         with open_file(recording, "wb") as file:
             file.write(output.encode())
     return output
+
+
+on_each_etcd = pytest.mark.parametrize("programs", [ON_ANY_ETCD, ON_REFERENCE])
+"""The oldest and the newest etcd that esker exchanges files with."""
+
+
+@contextmanager
+def running_etcd(directory: Path, **flags: object) -> Iterator[Member]:
+    """One member of any etcd."""
+    with Cluster(directory / "etcd", 1, flags) as cluster:
+        yield started(cluster, ANY_ETCD)[0]

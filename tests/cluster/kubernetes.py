@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import ssl
 import subprocess
 from collections.abc import AsyncIterator, Iterable
@@ -212,3 +213,7 @@ class ApiServer:
                     metadata = message["object"]["metadata"]
                     revision = int(metadata["resourceVersion"])
                     yield Event(message["type"], metadata["name"], revision)
+
+
+PROGRAM = os.environ.get("KUBE_APISERVER", "")
+CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"

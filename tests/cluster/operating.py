@@ -10,9 +10,8 @@ from pathlib import Path
 
 from esker.launcher import initial_cluster
 from tests.cluster import eskerctl
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.storage_faults import WRITES, all_vote, read
-from tests.cluster.test_members import add, newcomer
 
 
 def says(member: Member, words: str) -> str:
@@ -67,3 +66,43 @@ def save(member: Member) -> Path:
     path = member.directory / "snapshot.db"
     path.write_bytes(b"".join(member.client.snapshot()))
     return path
+
+
+def newcomer(cluster: Cluster, name: str, root: Path) -> Member:
+    """A joining member, configured with the current membership."""
+    member = Member(name, root / name)
+    known = [f"{each.name}={each.peer_url}" for each in cluster if each.name != name]
+    initial = ",".join([*known, f"{name}={member.peer_url}"])
+    token = cluster[0].flags["initial-cluster-token"]
+    member.flags = {
+        "initial-cluster": initial,
+        "initial-cluster-token": token,
+        "initial-cluster-state": "existing",
+    }
+    return member
+
+
+def add(via: Member, added: Member, *, learner: bool = False) -> int:
+    body = {"peerURLs": [added.peer_url], "isLearner": learner}
+    return int(via.client.call("cluster/member/add", body)["member"]["ID"])
+
+
+def eventually(via: Member, path: str, number: int) -> dict[str, object]:
+    """Retry a call until the cluster is healthy enough to serve it."""
+    responses: list[dict[str, object]] = []
+
+    def responded() -> bool:
+        responses.append(via.client.call(path, {"ID": number}))
+        return True
+
+    wait_until(f"{path} of {number:x}", responded)
+    return responses[0]
+
+
+def move(member: Member, via: Member) -> None:
+    """Give a member another peer URL, and restart it there."""
+    moved = f"http://127.0.0.1:{free_port()}"
+    via.client.call("cluster/member/update", {"ID": member.id, "peerURLs": [moved]})
+    member.stop()
+    member.peer_url = moved
+    member.start()

@@ -11,14 +11,12 @@ import os
 import socket
 import ssl
 import struct
-import threading
 from collections.abc import Sequence
 from typing import Any, Self
 from urllib.parse import urlsplit
 
 import msgspec
 
-from esker.node.apply.requests import KINDS
 from esker.raft.codec import encode_message
 from esker.raft.core.conf_change import (
     ConfChange,
@@ -30,45 +28,17 @@ from esker.raft.core.types import ConfState, Entry, EntryType, Snapshot
 from esker.raft.net.framing import HEAD_BYTES, FrameType, pack_frame, unpack_head
 from esker.raft.net.handshake import (
     CHALLENGE_BYTES,
-    HELLO_BYTES,
     VERSION,
     Confirmation,
     Hello,
     HelloReply,
     StreamKind,
-    Verdict,
     read_hello_reply,
 )
 
-__all__ = [
-    "GRANT",
-    "HELLO_BYTES",
-    "PUT",
-    "TXN",
-    "UPDATE",
-    "ConfChange",
-    "ConfChangeType",
-    "Entry",
-    "EntryType",
-    "FrameType",
-    "HelloReply",
-    "Impostor",
-    "MessageType",
-    "Recorder",
-    "StreamKind",
-    "Verdict",
-    "conf_change",
-    "connect",
-    "hello",
-    "pack_frame",
-    "request",
-    "silent",
-    "snapshot_message",
-]
-
 TIMEOUT_SECONDS = 8.0
 """Longer than a member waits for a new connection's hello."""
-PUT, TXN, GRANT, UPDATE = 1, 3, 5, 9
+PUT = 1
 
 
 def connect(url: str, context: ssl.SSLContext | None = None) -> socket.socket:
@@ -173,50 +143,3 @@ class Impostor:
             assert piece, f"the member hung up after {data!r}"
             data += piece
         return data
-
-
-class Recorder:
-    """A relay in front of a member's peer port. It records the received data by connection."""
-
-    def __init__(self, url: str) -> None:
-        self.streams: list[bytearray] = []
-        self._target = url
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def close(self) -> None:
-        """Stop accepting connections."""
-        self._listener.close()
-
-    def _accept(self) -> None:
-        with contextlib.suppress(OSError):  # already closed
-            while True:
-                caller, _ = self._listener.accept()
-                self.streams.append(bytearray())
-                threading.Thread(
-                    target=self._relay, args=(caller, self.streams[-1]), daemon=True
-                ).start()
-
-    def _relay(self, caller: socket.socket, kept: bytearray) -> None:
-        with contextlib.suppress(OSError), caller, connect(self._target) as member:
-            member.settimeout(None)
-            back = threading.Thread(target=_pump, args=(member, caller), daemon=True)
-            back.start()
-            _pump(caller, member, kept)
-            back.join()
-
-
-def _pump(source: socket.socket, target: socket.socket, kept: bytearray | None = None) -> None:
-    """Copy data until one side closes, and then close the other."""
-    with contextlib.suppress(OSError):
-        while data := source.recv(65536):
-            if kept is not None:
-                kept += data
-            target.sendall(data)
-    for end in (source, target):
-        with contextlib.suppress(OSError):
-            end.shutdown(socket.SHUT_RDWR)
-
-
-assert {PUT, TXN, GRANT, UPDATE} <= KINDS.keys()

@@ -21,8 +21,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, ON_REFERENCE, Programs, needs_etcd, started
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-from tests.cluster.operating import follow, save, says, use_settings
-from tests.cluster.test_members import newcomer
+from tests.cluster.operating import follow, newcomer, save, says, use_settings
 
 pytestmark = [pytest.mark.timeout(240), needs_etcd]
 on_each_etcd = pytest.mark.parametrize("etcd", [pytest.param(ANY_ETCD, id="etcd"), ON_REFERENCE])

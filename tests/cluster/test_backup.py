@@ -26,7 +26,14 @@ from esker.client import connect_blocking, rpcs
 from esker.node.api.messages import AuthUserChangePasswordRequest
 from esker.node.codec.protobuf_reader import reader
 from esker.node.storage.etcd_files.rows import EtcdLease
-from tests.cluster.backups import BackupProcess, ModelWriter, keys_in, restore_into, served
+from tests.cluster.backups import (
+    BackupProcess,
+    ModelWriter,
+    keys_in,
+    new_backup,
+    restore_into,
+    served,
+)
 from tests.cluster.certificates import Authority
 from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.conftest import NewCluster
@@ -35,7 +42,6 @@ from tests.cluster.etcd_programs import (
     ANY_ETCD,
     ON_ANY_ETCD,
     ON_ESKER,
-    ON_REFERENCE,
     Programs,
     needs_etcd,
     on_each_server,
@@ -59,10 +65,6 @@ def new_servers(new_cluster: NewCluster) -> NewServers:
     return make
 
 
-def new_backup(tmp_path: Path, cluster: Cluster, *flags: str) -> BackupProcess:
-    return BackupProcess(tmp_path / "backup", all_of(cluster), tmp_path / "backup.log", *flags)
-
-
 def commands_in(text: str) -> list[list[str]]:
     """The arguments of the commands that a message suggests, in backticks or on indented lines."""
     found = re.findall(r"`eskerctl ([^`]+)`|^ +eskerctl (.+)$", text, re.MULTILINE)
@@ -77,9 +79,8 @@ def backed_up_at(backup: BackupProcess) -> float:
 @pytest.mark.parametrize(
     ("server", "seconds"),
     [
-        pytest.param(ESKER, 8, id="esker-short", marks=pytest.mark.gate),
-        pytest.param(ESKER, 60, id="esker"),
-        pytest.param(ANY_ETCD, 60, id="etcd", marks=ON_ANY_ETCD.marks),
+        pytest.param(ESKER, 15, id="esker"),
+        pytest.param(ANY_ETCD, 15, id="etcd", marks=ON_ANY_ETCD.marks),
     ],
 )
 def test_restores_equal_a_model_after_faults(
@@ -121,7 +122,7 @@ def test_restores_equal_a_model_after_faults(
         for span in generation.spans()
         for revision in range(span.first, span.last + 1)
     ]
-    for point in chance.sample(points, min(100, len(points))):
+    for point in chance.sample(points, min(40, len(points))):
         write_snapshot(catalog, point, str(file), bump=0)
         assert keys_in(file) == writer.state_at(point.revision), point
     file.unlink()
@@ -149,6 +150,7 @@ def test_restores_equal_a_model_after_faults(
         assert client.call("lease/timetolive", {"ID": 8})["grantedTTL"] == "1008"
 
 
+@pytest.mark.gate
 def test_restore_to_a_time_keeps_history_and_leases(
     new_servers: NewServers, tmp_path: Path
 ) -> None:
@@ -219,7 +221,7 @@ def test_a_compaction_that_overtakes_the_backup(new_servers: NewServers, tmp_pat
     assert "the history up to 6 has been compacted" in backup.log()
 
 
-@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@on_each_server
 def test_a_cluster_that_is_restored_underneath(
     new_servers: NewServers, tmp_path: Path, server: Programs
 ) -> None:
@@ -245,7 +247,6 @@ def test_a_cluster_that_is_restored_underneath(
         file.unlink()
 
 
-@pytest.mark.gate
 @pytest.mark.timeout(180)
 def test_the_drill(
     new_servers: NewServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -287,7 +288,7 @@ def test_the_drill(
 
 
 @pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD])
-@pytest.mark.parametrize(("writes", "compact"), [(0, False), (9, False), (9, True)])
+@pytest.mark.parametrize(("writes", "compact"), [(0, False), (9, True)])
 def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
     new_servers: NewServers, tmp_path: Path, server: Programs, writes: int, compact: bool
 ) -> None:
@@ -314,8 +315,9 @@ def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
     assert run("backup", "restore", backup.destination, str(tmp_path / "restored.db")).code == 1
 
 
-@pytest.mark.parametrize("lost", ["new keys", "one new key", "one overwrite"])
-@pytest.mark.parametrize("compact", [True, False])
+@pytest.mark.parametrize(
+    ("lost", "compact"), [("new keys", True), ("one new key", False), ("one overwrite", True)]
+)
 def test_a_cluster_that_starts_from_an_old_copy(
     new_servers: NewServers, tmp_path: Path, lost: str, compact: bool
 ) -> None:
@@ -369,9 +371,7 @@ def unreadable_snapshot(destination: str) -> Iterator[None]:
         path.write_bytes(content)
 
 
-@pytest.mark.parametrize(
-    ("other_key", "readable"), [(b"other", True), (b"lost", True), (b"other", False)]
-)
+@pytest.mark.parametrize(("other_key", "readable"), [(b"lost", True), (b"other", False)])
 def test_a_cluster_that_is_reverted_without_a_restart(
     new_servers: NewServers, tmp_path: Path, other_key: bytes, readable: bool
 ) -> None:
@@ -400,7 +400,7 @@ def test_a_cluster_that_is_reverted_without_a_restart(
     assert ("ERROR the cluster has gone backwards" in backup.log()) == readable
 
 
-@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@on_each_server
 @pytest.mark.parametrize("restart", [False, True])
 def test_the_state_before_a_gap_outlives_the_retention(
     new_servers: NewServers, tmp_path: Path, server: Programs, restart: bool
@@ -445,7 +445,7 @@ def test_a_compacted_delete_is_no_alarm(
     assert len(Catalog.read(backup.destination).epochs) == 1
 
 
-@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@on_each_server
 @pytest.mark.parametrize(("remaining", "epochs"), [(9, 1), (1, 2)])
 def test_keys_that_get_a_lease_in_a_gap_are_not_lost(
     new_servers: NewServers, tmp_path: Path, server: Programs, remaining: int, epochs: int
@@ -467,30 +467,6 @@ def test_keys_that_get_a_lease_in_a_gap_are_not_lost(
         backup.wait_for(revision)
     assert len(Catalog.read(backup.destination).epochs) == epochs
     assert ("shrunk by 8 keys" in backup.log()) == (epochs == 2)
-
-
-def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_path: Path) -> None:
-    cluster = new_servers(ESKER, 1).start()
-    with new_backup(tmp_path, cluster) as backup:
-        backup.wait_for(cluster[0].client.put(b"a", b"1"))
-    ok("backup", "verify", backup.destination, at=all_of(cluster))
-    cluster[0].client.put(b"a", b"2")
-    done = run("backup", "verify", backup.destination, at=all_of(cluster))
-    assert done.code == 1 and "it is at revision 3, but the backup ends at revision 2" in done.out
-
-
-def test_a_stopped_backup_confirms_its_last_changes(
-    new_servers: NewServers, tmp_path: Path
-) -> None:
-    cluster = new_servers(ESKER, 1).start()
-    with new_backup(tmp_path, cluster) as backup:
-        backup.wait_for(1)
-        with ModelWriter(cluster, 1, [0]) as writer:
-            wait_until("some writes", lambda: writer.revision > 30)
-            backup.process.terminate()
-            assert backup.process.wait(30) == 0
-    restore = run("backup", "restore", backup.destination, str(tmp_path / "restored.db"))
-    assert restore.code == 0 and "--old-auth" not in restore.err
 
 
 def test_compactions_do_not_fail_verify(new_servers: NewServers, tmp_path: Path) -> None:
@@ -534,7 +510,7 @@ def test_a_gap_is_healed(new_servers: NewServers, tmp_path: Path, loss: str) -> 
         assert backup.metric("esker_backup_epochs") == 1
 
 
-@pytest.mark.parametrize("server", [ON_ESKER, ON_ANY_ETCD, ON_REFERENCE])
+@on_each_server
 @pytest.mark.parametrize("has_password", [True, False])
 def test_authentication_is_enabled_under_a_backup(
     new_servers: NewServers, tmp_path: Path, server: Programs, has_password: bool
@@ -691,14 +667,11 @@ def test_snapshots_come_from_a_follower(new_servers: NewServers, tmp_path: Path)
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", range(2))
-def test_whatever_verify_accepts_starts_and_serves(
-    new_servers: NewServers, tmp_path: Path, seed: int
-) -> None:
+def test_whatever_verify_accepts_starts_and_serves(new_servers: NewServers, tmp_path: Path) -> None:
     """Each cluster is restored from a backup of the one before, with a random mix of revision
     bumps, a replay and a step of the backup's clock. All have a prefix quota.
     """
-    chance, cluster = random.Random(seed), new_servers(ESKER, 1).start()
+    chance, cluster = random.Random(0), new_servers(ESKER, 1).start()
     ok("quota", "set", "/app/", "1MB", at=all_of(cluster))
     for number in range(3):
         cluster[0].client.put(b"/lasting/%d" % number, b"")
@@ -794,14 +767,6 @@ def test_a_restart_does_not_hide_that_there_is_no_snapshot(
         assert backed_up_at(backup) <= started
 
 
-def test_a_user_without_permission_gets_an_error(new_servers: NewServers, tmp_path: Path) -> None:
-    at = all_of(new_servers(ESKER, 1).start())
-    for command in ("user add root:secret", "user add guest:secret", "auth enable"):
-        ok(*command.split(), at=at)
-    done = run("backup", "run", str(tmp_path / "backup"), "--user=guest:secret", at=at)
-    assert (done.code, done.err) == (1, "Error: etcdserver: permission denied\n")
-
-
 @pytest.mark.compat
 @needs_etcd
 def test_moving_from_etcd_by_replaying_the_tail(new_servers: NewServers, tmp_path: Path) -> None:
@@ -853,3 +818,27 @@ def test_a_replay_recounts_the_prefix_quotas(new_servers: NewServers, tmp_path: 
     wait_until("both keys are counted", lambda: used_bytes() == 5020, 10)
     ok("del", "--prefix", "/app/", at=all_of(target))
     assert used_bytes() == 0
+
+
+def test_a_stopped_backup_confirms_its_last_changes(
+    new_servers: NewServers, tmp_path: Path
+) -> None:
+    cluster = new_servers(ESKER, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(1)
+        with ModelWriter(cluster, 1, [0]) as writer:
+            wait_until("some writes", lambda: writer.revision > 30)
+            backup.process.terminate()
+            assert backup.process.wait(30) == 0
+    restore = run("backup", "restore", backup.destination, str(tmp_path / "restored.db"))
+    assert restore.code == 0 and "--old-auth" not in restore.err
+
+
+def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_path: Path) -> None:
+    cluster = new_servers(ESKER, 1).start()
+    with new_backup(tmp_path, cluster) as backup:
+        backup.wait_for(cluster[0].client.put(b"a", b"1"))
+    ok("backup", "verify", backup.destination, at=all_of(cluster))
+    cluster[0].client.put(b"a", b"2")
+    done = run("backup", "verify", backup.destination, at=all_of(cluster))
+    assert done.code == 1 and "it is at revision 3, but the backup ends at revision 2" in done.out

@@ -19,9 +19,9 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Member, wait_until
 from tests.cluster.operating import restore
 
-pytestmark = pytest.mark.gate
-
-SOURCES = pytest.mark.parametrize("source", ["data", "snapshot.db", "backup"])
+SOURCES = pytest.mark.parametrize(
+    "source", [pytest.param("data", marks=pytest.mark.gate), "snapshot.db", "backup"]
+)
 
 
 def start_from(member: Member, path: Path) -> None:

@@ -24,8 +24,16 @@ PATIENCE = {"timeout": 30, "retry_timeout": 60}
 
 
 @pytest.fixture
-def member(server: Programs, new_cluster: NewCluster) -> Member:
-    return started(new_cluster(1), server)[0]
+def member(server: Programs, new_cluster: NewCluster, request: pytest.FixtureRequest) -> Member:
+    """The tests share a member of esker, unless they use `own_member`."""
+    if server.etcd or "own_member" in request.fixturenames:
+        return started(new_cluster(1), server)[0]
+    return request.getfixturevalue("shared")
+
+
+@pytest.fixture
+def own_member() -> None:
+    """For tests that compact, restart or enable authentication."""
 
 
 @pytest.fixture
@@ -77,6 +85,7 @@ async def test_keys_and_transactions(kv: Client) -> None:
     assert (await kv.delete("", prefix=True)).deleted == 1
 
 
+@pytest.mark.usefixtures("own_member")
 async def test_errors_have_types(kv: Client) -> None:
     revision = (await kv.put("a", "b")).revision
     await kv.call(rpcs.COMPACT, m.CompactionRequest(revision))
@@ -132,6 +141,7 @@ async def test_the_observe_rpc_opens_before_there_is_a_leader(kv: Client) -> Non
             assert (await anext(leaders)).kv.value == b"a:80"
 
 
+@pytest.mark.usefixtures("own_member")
 async def test_logins(kv: Client, member: Member) -> None:
     async with esker.connect(member.endpoint, user="root", password="one", **PATIENCE) as root:
         await root.call(rpcs.USER_ADD, m.AuthUserAddRequest("root", "one"))
@@ -397,6 +407,7 @@ def test_the_blocking_client(member: Member) -> None:
             lease.check()
 
 
+@pytest.mark.usefixtures("own_member")
 def test_a_blocking_watch_does_not_end_silently_after_an_error(member: Member) -> None:
     with esker.connect_blocking(member.endpoint, **PATIENCE) as kv:
         kv.call(rpcs.COMPACT, m.CompactionRequest(kv.put("a", "b").revision))
@@ -498,9 +509,3 @@ def test_members_by_name(three: Cluster) -> None:
     remove = ("member", "remove", gone.name, "--command-timeout=30s")
     assert f"{gone.id:x} removed" in ok(*remove, at=follower.endpoint)
     gone.wait_exit()
-
-
-def test_the_leader_is_replaced_through_its_own_endpoint(three: Cluster) -> None:
-    leader, other = three.wait_leader(), three.followers()[0]
-    assert f'ETCD_NAME="{leader.name}"' in ok("member", "replace", leader.name, at=leader.endpoint)
-    assert f"unstarted, , {leader.peer_url}" in ok("member", "list", at=other.endpoint)

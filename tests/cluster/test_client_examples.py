@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import signal
 import subprocess
@@ -19,14 +18,10 @@ from esker.client import Client, Lock, rpcs
 from esker.client import messages as m
 from examples.client import registry, standby
 from tests.cluster.conftest import NewCluster
-from tests.cluster.eskerctl import ok
 from tests.cluster.etcd_programs import Programs, on_each_server, started
 from tests.cluster.harness import ROOT, Member
 
 pytestmark = on_each_server
-
-PROCESSES, TTL, SECONDS = 20, 3, 10
-"""Enough for `eskerctl space` to flag a version that writes, or polls, once per renewal."""
 
 
 @pytest.fixture
@@ -47,14 +42,6 @@ async def running(*work: Coroutine[Any, Any, None]) -> AsyncIterator[list[asynci
         yield tasks
         for task in tasks:
             task.cancel()
-
-
-async def space_problems(member: Member) -> list[dict[str, Any]]:
-    report = await asyncio.to_thread(ok, "space", "-w", "json", at=member.endpoint)
-    findings = json.loads(report)["findings"]
-    assert findings
-    # The test is too short for them to count as faults.
-    return [each for each in findings if each["cause"].startswith(("rewritten", "created-and"))]
 
 
 async def test_a_service_registers_again_after_losing_its_lease(kv: Client) -> None:
@@ -79,12 +66,6 @@ async def test_the_registry_is_listed_again_after_a_compaction(kv: Client) -> No
         assert await anext(views) == {"mail": "b:25"}
 
 
-async def test_the_registry_wastes_no_space(kv: Client, member: Member) -> None:
-    async with running(*(registry.register(kv, f"s{n}", "a:80", TTL) for n in range(PROCESSES))):
-        await asyncio.sleep(SECONDS)
-        assert await space_problems(member) == []
-
-
 async def test_a_standby_takes_over_and_the_old_primary_stands_by(kv: Client) -> None:
     elected: asyncio.Queue[Lock] = asyncio.Queue()
 
@@ -105,15 +86,6 @@ async def test_a_standby_takes_over_and_the_old_primary_stands_by(kv: Client) ->
         third = await elected.get()
         assert (await kv.leader("primary")).value == b"a:80"
     assert first.revision < second.revision < third.revision
-
-
-async def test_standbys_waste_no_space(kv: Client, member: Member) -> None:
-    async def serve(_: Lock) -> None:
-        await asyncio.Event().wait()
-
-    async with running(*(standby.run(kv, f"a:{n}", serve, TTL) for n in range(PROCESSES))):
-        await asyncio.sleep(SECONDS)
-        assert await space_problems(member) == []
 
 
 @pytest.mark.parametrize(
@@ -143,3 +115,17 @@ def test_the_example_in_the_readme(member: Member) -> None:
     program = [sys.executable, "-c", code.replace("127.0.0.1:2379", member.endpoint)]
     output = subprocess.check_output(program, cwd=ROOT, text=True)
     assert output == "b'jobs/1' b'queued'\n"
+
+
+async def test_waiting_processes_write_nothing(kv: Client) -> None:
+    """A version that writes, or polls, once per renewal would fill the database."""
+
+    async def serve(_: Lock) -> None:
+        await asyncio.Event().wait()
+
+    standbys = [standby.run(kv, f"a:{number}", serve, ttl=4) for number in range(2)]
+    async with running(registry.register(kv, "shop", "a:80", ttl=4), *standbys):
+        while await kv.count("", prefix=True) < 3:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(5)
+        assert (await kv.call(rpcs.STATUS)).header.revision == 4

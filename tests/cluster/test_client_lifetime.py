@@ -5,23 +5,14 @@ from __future__ import annotations
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
 from textwrap import dedent
 
 import pytest
 
 import esker
 from esker.client.probes import read_page
-from esker.testing import Cluster, Member
 from tests.cluster.conftest import NewCluster
-
-pytestmark = pytest.mark.xdist_group("lifetime")
-
-
-@pytest.fixture(scope="module")
-def member() -> Iterator[Member]:
-    with Cluster() as cluster:
-        yield cluster[0]
+from tests.cluster.harness import Member
 
 
 def run(script: str, member: Member) -> list[str]:
@@ -36,7 +27,7 @@ def run(script: str, member: Member) -> list[str]:
 
 
 @pytest.mark.gate
-def test_a_child_reconnects_and_leaves_its_parents_lock_alone(member: Member) -> None:
+def test_a_child_reconnects_and_leaves_its_parents_lock_alone(shared: Member) -> None:
     script = """
     with esker.connect_blocking(AT) as kv, kv.lock("forked", ttl=60) as lock:
         events = kv.watch("child")
@@ -51,10 +42,10 @@ def test_a_child_reconnects_and_leaves_its_parents_lock_alone(member: Member) ->
         os.wait()
         print(next(events).kv.value, kv.get(lock.key) is not None)
     """
-    assert run(script, member) == ["b'wrote'", "True", "b'wrote' True"]
+    assert run(script, shared) == ["b'wrote'", "True", "b'wrote' True"]
 
 
-def test_a_child_is_not_fenced_after_its_block_has_ended(member: Member) -> None:
+def test_a_child_is_not_fenced_after_its_block_has_ended(shared: Member) -> None:
     script = """
     import multiprocessing
     kv = esker.connect_blocking(AT)
@@ -66,10 +57,10 @@ def test_a_child_is_not_fenced_after_its_block_has_ended(member: Member) -> None
     with pool:
         print(pool.apply(write))
     """
-    assert run(script, member) == ["True", "True"]
+    assert run(script, shared) == ["True", "True"]
 
 
-def test_a_child_does_not_keep_the_lease_of_a_dead_parent_alive(member: Member) -> None:
+def test_a_child_does_not_keep_the_lease_of_a_dead_parent_alive(shared: Member) -> None:
     script = """
     kv = esker.connect_blocking(AT)
     with kv.lease(2) as lease:
@@ -79,10 +70,10 @@ def test_a_child_does_not_keep_the_lease_of_a_dead_parent_alive(member: Member) 
             os._exit(0)
         print(next(events).type.name)
     """
-    assert run(script, member) == ["DELETE"]
+    assert run(script, shared) == ["DELETE"]
 
 
-def test_an_asyncio_client_moves_between_loops_and_processes(member: Member) -> None:
+def test_an_asyncio_client_moves_between_loops_and_processes(shared: Member) -> None:
     script = """
     kv = esker.connect(AT)
     asyncio.run(kv.put("loop", "first"))
@@ -96,10 +87,10 @@ def test_an_asyncio_client_moves_between_loops_and_processes(member: Member) -> 
             print(await kv.get("leased") is not None)
     asyncio.run(main())
     """
-    assert run(script, member) == ["b'first'", "True"]
+    assert run(script, shared) == ["b'first'", "True"]
 
 
-def test_a_dropped_client_leaves_no_socket_or_thread(member: Member) -> None:
+def test_a_dropped_client_leaves_no_socket_or_thread(shared: Member) -> None:
     script = """
     def used():
         return len(os.listdir("/proc/self/fd")), threading.active_count()
@@ -113,7 +104,7 @@ def test_a_dropped_client_leaves_no_socket_or_thread(member: Member) -> None:
         print("gone")
     asyncio.run(main())
     """
-    assert run(script, member) == ["gone"]
+    assert run(script, shared) == ["gone"]
 
 
 def test_a_unix_socket(new_cluster: NewCluster) -> None:

@@ -44,7 +44,6 @@ def saved(member: Member, server: Programs, directory: Path, *flags: str) -> Res
     return restore
 
 
-@pytest.mark.gate
 def test_every_restore_raises_the_revision(new_cluster: NewCluster, tmp_path: Path) -> None:
     member = new_cluster(1).start()[0]
     for is_new_file in (True, False, True, False):

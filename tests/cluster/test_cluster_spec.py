@@ -25,9 +25,9 @@ from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
+from tests.cluster.logins import CHEAP, become, log_in, switch_on, wait_known
 from tests.cluster.operating import follow, restore, save, says, wait_whole
 from tests.cluster.storage_faults import FAULTS, log_directory, write
-from tests.cluster.test_auth import CHEAP, become, log_in, switch_on, wait_known
 
 pytestmark = pytest.mark.timeout(240)
 

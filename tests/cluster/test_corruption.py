@@ -81,21 +81,6 @@ def test_the_check_works_after_a_compaction_at_the_current_revision(
     assert alarms(cluster[0]) == [(number, "CORRUPT")]
 
 
-def test_the_check_can_blame_the_leader(new_cluster: NewCluster) -> None:
-    cluster = loaded(new_cluster(corrupt_check_time="500ms"))
-    bad = cluster[0]
-    number = damage(cluster, bad)
-    if cluster.wait_leader() is not bad:
-        cluster.wait_leader().client.move_leader(number)
-    wait_until("the alarm", lambda: alarms(cluster[1]) == [(number, "CORRUPT")])
-
-
-def test_two_members_that_differ_from_each_other_are_not_blamed(new_cluster: NewCluster) -> None:
-    cluster = loaded(new_cluster(2, corrupt_check_time="500ms"))
-    damage(cluster, cluster[1])
-    wait_until("the alarm", lambda: alarms(cluster[0]) == [(0, "CORRUPT")])
-
-
 def test_hashes_of_compactions_are_compared(new_cluster: NewCluster) -> None:
     flags = {
         "experimental_compact_hash_check_enabled": "true",

@@ -4,58 +4,21 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
 
 import pytest
 
 from tests.cluster.eskerctl import Background, all_of, ok, run
-from tests.cluster.harness import Cluster, wait_until
-from tests.cluster.test_lease import grant, keep_alive
-
-NewCluster = Callable[..., Cluster]
-
-
-@pytest.fixture
-def alone(new_cluster: NewCluster) -> Cluster:
-    """A cluster of one member."""
-    return new_cluster(1).start()
-
-
-def granted(ttl: int, at: str) -> str:
-    """Grant a lease, and return its id in the form that the commands use."""
-    return ok("lease", "grant", str(ttl), at=at).split()[1]
-
-
-def test_a_lease_from_grant_to_revoke(alone: Cluster) -> None:
-    at = alone[0].client_url
-    lease = granted(100, at)
-    ok("put", "k1", "v", "--lease", lease, at=at)
-    ok("put", "k2", "v", "--lease", lease, at=at)
-    assert ok("lease", "list", at=at) == f"found 1 leases\n{lease}\n"
-    output = ok("lease", "timetolive", lease, "--keys", at=at)
-    assert output.startswith(f"lease {lease} granted with TTL(100s), remaining(")
-    assert output.endswith("s), attached keys([k1 k2])\n")
-    renewed = ok("lease", "keep-alive", "--once", lease, at=at)
-    assert renewed == f"lease {lease} keepalived with TTL(100)\n"
-    assert ok("lease", "revoke", lease, at=at) == f"lease {lease} revoked\n"
-    assert ok("get", "k", "--prefix", at=at) == ""
-    assert ok("lease", "timetolive", lease, at=at) == f"lease {lease} already expired\n"
-    done = run("lease", "revoke", lease, at=at)
-    message = "Error: failed to revoke lease (etcdserver: requested lease not found)\n"
-    assert (done.code, done.err) == (1, message)
-    assert run("lease", "keep-alive", "--once", lease, at=at).code == 2
+from tests.cluster.harness import Cluster, Member, wait_until
 
 
 def test_a_lease_is_kept_alive_until_it_is_revoked(cluster: Cluster) -> None:
     at, client = all_of(cluster), cluster[0].client
-    number = grant(client, 3)
+    number = client.grant(3)
     client.put(b"k", b"v", number)
     lease = f"{number:016x}"
     with Background("lease", "keep-alive", lease, at=at) as kept:
         # Starting a process can take longer than the TTL.
-        wait_until(
-            "it has taken over", lambda: keep_alive(client, number) == [3] and kept.lines != []
-        )
+        wait_until("it has taken over", lambda: client.keep_alive(number) == 3 and kept.lines != [])
         kept.wait_lines(3)
         cluster.wait_leader().kill()
         kept.wait_lines(7)
@@ -66,8 +29,8 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(cluster: Cluster) -> None:
         assert (done.code, kept.lines[-1]) == (0, f"lease {lease} expired or revoked.")
 
 
-def test_one_process_at_a_time_holds_a_lock(alone: Cluster) -> None:
-    at = alone[0].client_url
+def test_one_process_at_a_time_holds_a_lock(shared: Member) -> None:
+    at = shared.client_url
     with Background("lock", "L", at=at) as first:
         key = first.wait_lines(1)[0]
         assert key.startswith("L/")
@@ -76,7 +39,7 @@ def test_one_process_at_a_time_holds_a_lock(alone: Cluster) -> None:
             assert mistaken.wait().code == 1
         script = 'echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"'
         with Background("lock", "L", "--", "sh", "-c", script, at=at) as second:
-            wait_until("two claims", lambda: len(alone[0].client.prefix(b"L/").kvs) == 2)
+            wait_until("two claims", lambda: len(shared.client.prefix(b"L/").kvs) == 2)
             assert second.lines == []
             assert first.interrupt().code == 0
             done = second.wait()
@@ -90,8 +53,8 @@ def test_one_process_at_a_time_holds_a_lock(alone: Cluster) -> None:
     assert (done.code, done.err) == (7, "Error: exit status 7\n")
 
 
-def test_the_lock_of_a_dead_process_ends_with_its_lease(alone: Cluster) -> None:
-    at = alone[0].client_url
+def test_the_lock_of_a_dead_process_ends_with_its_lease(shared: Member) -> None:
+    at = shared.client_url
     with Background("lock", "L", "--ttl=2", at=at) as holder:
         holder.wait_lines(1)
         time.sleep(3.0)  # longer than the lease, which must therefore have been renewed
@@ -101,20 +64,11 @@ def test_the_lock_of_a_dead_process_ends_with_its_lease(alone: Cluster) -> None:
             assert next_one.wait().out == "mine"
 
 
-def test_a_lost_lock_ends_the_process(alone: Cluster) -> None:
-    at = alone[0].client_url
-    with Background("lock", "L", "--ttl=3", at=at) as holder:
-        lease = holder.wait_lines(1)[0].removeprefix("L/")
-        ok("lease", "revoke", lease, at=at)
-        done = holder.wait()
-        assert (done.code, done.err) == (1, "Error: session expired\n")
-
-
 @pytest.mark.parametrize(
     "script", ["(sleep 600 &); sleep 600", "trap '' TERM; sleep 600; echo late"]
 )
-def test_a_lost_lock_stops_the_command_and_its_children(alone: Cluster, script: str) -> None:
-    at = alone[0].client_url
+def test_a_lost_lock_stops_the_command_and_its_children(shared: Member, script: str) -> None:
+    at = shared.client_url
     with Background(
         "lock", "L", "--", "sh", "-c", f"echo $ETCD_LOCK_KEY; {script}", at=at
     ) as holder:
@@ -123,9 +77,9 @@ def test_a_lost_lock_stops_the_command_and_its_children(alone: Cluster, script: 
         assert (done.code, done.err, len(holder.lines)) == (1, "Error: session expired\n", 1)
 
 
-def test_a_signal_releases_the_lock_only_after_the_commands_children(alone: Cluster) -> None:
+def test_a_signal_releases_the_lock_only_after_the_commands_children(shared: Member) -> None:
     worker = "trap 'sleep 1; echo finished; exit' TERM; echo started; while :; do sleep 0.1; done"
-    at, command = alone[0].client_url, ("sh", "-c", 'sh -c "$0"; echo late', worker)
+    at, command = shared.client_url, ("sh", "-c", 'sh -c "$0"; echo late', worker)
     with Background("lock", "L", "--", *command, at=at) as holder:
         holder.wait_lines(1)
         holder._process.terminate()
@@ -133,9 +87,9 @@ def test_a_signal_releases_the_lock_only_after_the_commands_children(alone: Clus
         assert holder.lines == ["started", "finished"]
 
 
-def test_the_command_does_not_outlive_a_killed_holder(alone: Cluster) -> None:
+def test_the_command_does_not_outlive_a_killed_holder(shared: Member) -> None:
     command = ("sh", "-c", "echo started; sleep 600; echo late")
-    with Background("lock", "L", "--", *command, at=alone[0].client_url) as holder:
+    with Background("lock", "L", "--", *command, at=shared.client_url) as holder:
         holder.wait_lines(1)
         holder.kill()  # This waits for every process that has the pipe.
         assert holder.lines == ["started"]

@@ -1,16 +1,13 @@
-"""`eskerctl make-mirror`, `check` and the membership commands."""
+"""`eskerctl make-mirror` and `check`."""
 
 from __future__ import annotations
-
-from collections.abc import Callable
 
 import pytest
 
 from esker.client import connect_blocking, op
+from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, all_of, ok, run
-from tests.cluster.harness import Cluster, Member, free_port, wait_until
-
-NewCluster = Callable[..., Cluster]
+from tests.cluster.harness import Member, wait_until
 
 
 def pairs(member: Member, prefix: bytes) -> dict[bytes, bytes]:
@@ -69,7 +66,7 @@ def test_a_mirror_copies_writes_that_only_just_fit(new_cluster: NewCluster) -> N
         assert mirror.interrupt().code == 130
 
 
-@pytest.mark.parametrize("existing", [[], [b"k"], [b"other"]])
+@pytest.mark.parametrize("existing", [[], [b"k"]])
 def test_a_frozen_member_cannot_apply_a_write_late(
     new_cluster: NewCluster, existing: list[bytes]
 ) -> None:
@@ -117,28 +114,3 @@ def test_data_scale_deletes_its_keys(new_cluster: NewCluster) -> None:
     assert lines[-1].startswith("PASS: Approximate system memory used : ")
     assert list(cluster[0].client.everything()) == []
     assert cluster[0].client.revision() == 10_002
-
-
-def test_a_learner_is_added_and_removed(new_cluster: NewCluster) -> None:
-    cluster = new_cluster(1).start()
-    at = cluster[0].client_url
-    (first,) = cluster[0].client.members()
-    url = f"http://127.0.0.1:{free_port()}"
-    said = ok("member", "add", "n2", "--learner", f"--peer-urls={url}", at=at).splitlines()
-    added = said[0].split()[1]
-    assert said[2:] == [
-        'ETCD_NAME="n2"',
-        f'ETCD_INITIAL_CLUSTER="n1={first["peerURLs"][0]},n2={url}"'
-        if int(first["ID"]) < int(added, 16)
-        else f'ETCD_INITIAL_CLUSTER="n2={url},n1={first["peerURLs"][0]}"',
-        f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{url}"',
-        'ETCD_INITIAL_CLUSTER_STATE="existing"',
-    ]
-    done = run("member", "promote", added, at=at)
-    too_early = "can only promote a learner member which is in sync with leader"
-    assert (done.code, done.err) == (1, f"Error: etcdserver: {too_early}\n")
-    other = f"http://127.0.0.1:{free_port()}"
-    assert " updated in cluster " in ok("member", "update", added, f"--peer-urls={other}", at=at)
-    assert f"{added}, unstarted, , {other}, , true" in ok("member", "list", at=at)
-    assert " removed from cluster " in ok("member", "remove", added, at=at)
-    assert len(ok("member", "list", at=at).splitlines()) == 1

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import shlex
 import time
 from _thread import interrupt_main
@@ -305,25 +304,6 @@ def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
     assert "244 to restore, 0 to overwrite, 0 to delete" in done.out and not saved.exists()
 
 
-def test_a_mass_delete_outlasts_the_default_compaction(new_cluster: NewCluster, ctl: Ctl) -> None:
-    """The deleted keys took more than half of the quota, so they do not fit a second time."""
-    member = new_cluster(1, quota_backend_bytes=16 << 20).start()[0]
-    revision = fill_and_delete(member, 750, bytes(12_000), batch=50)
-    for _ in range(30):  # Longer than the history that is always kept.
-        member.client.put(b"other", bytes(1000))
-        time.sleep(0.5)
-    assert int(member.client.status()["dbSizeInUse"]) > 0.55 * (16 << 20)
-    doctor = ctl(member, "doctor --seconds 0.1")
-    assert "History goes back to the first revision." in doctor.out
-    done = ctl(member, f"undo /app/ --to {revision} -y")
-    assert (done.code, len(contents(member))) == (0, 751), done
-    assert "Warning: room is short" in done.out
-    assert "NOSPACE" not in member.log()
-    reach = r"History goes back to revision \d+, written \d+ seconds ago\."
-    assert re.search(reach, ctl(member, "doctor --seconds 0.1").out)
-    assert re.search(reach, ctl(member, f"undo /app/ --to {revision}").err)
-
-
 def test_doctor_sees_a_compaction_at_the_current_revision(
     new_cluster: NewCluster, ctl: Ctl
 ) -> None:
@@ -334,13 +314,12 @@ def test_doctor_sees_a_compaction_at_the_current_revision(
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize(("count", "digits"), [(32_000, 20), (2_200, 1_100), (750, 2_100)])
 def test_a_delete_whose_tombstones_exceed_the_quota_is_undone(
-    new_cluster: NewCluster, ctl: Ctl, count: int, digits: int
+    new_cluster: NewCluster, ctl: Ctl
 ) -> None:
-    quota = 4 << 20
+    quota, count = 4 << 20, 750
     member = new_cluster(1, quota_backend_bytes=quota).start()[0]
-    revision = fill_and_delete(member, count, batch=50, digits=digits)
+    revision = fill_and_delete(member, count, batch=50, digits=2_100)
     wait_until("the tombstones", lambda: int(member.client.status()["dbSizeInUse"]) > quota)
     assert ctl(member, "space").out.startswith("Nothing needs doing")
     for _ in range(30):  # Longer than the history that is always kept.

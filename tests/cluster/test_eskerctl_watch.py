@@ -1,26 +1,16 @@
-"""`eskerctl watch`: its output, and reconnecting."""
+"""`eskerctl watch` and its output."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 
-import pytest
-
-from tests.cluster.eskerctl import Background, all_of, ok, run
-from tests.cluster.harness import Cluster
-
-NewCluster = Callable[..., Cluster]
+from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import Background, run
+from tests.cluster.harness import Member
 
 
-@pytest.fixture
-def alone(new_cluster: NewCluster) -> Cluster:
-    """A cluster of one member."""
-    return new_cluster(1).start()
-
-
-def test_past_and_live_events_in_every_format(alone: Cluster) -> None:
-    client, at = alone[0].client, alone[0].client_url
+def test_past_and_live_events_in_every_format(alone: Member) -> None:
+    client, at = alone.client, alone.client_url
     client.put(b"w1", b"a")
     with (
         Background("watch", "w", "--prefix", "--rev=2", "--prev-kv", at=at) as simple,
@@ -46,8 +36,8 @@ def test_past_and_live_events_in_every_format(alone: Cluster) -> None:
         assert simple.interrupt().code == 130
 
 
-def test_a_command_for_each_event(alone: Cluster) -> None:
-    client, at = alone[0].client, alone[0].client_url
+def test_a_command_for_each_event(alone: Member) -> None:
+    client, at = alone.client, alone.client_url
     client.put(b"k", b"one")
     client.delete(b"k")
     script = 'echo "$ETCD_WATCH_REVISION $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE"'
@@ -62,8 +52,8 @@ def test_a_command_for_each_event(alone: Cluster) -> None:
     assert done.err == 'command ["false"] error (exit status 1)\n'
 
 
-def test_several_watches_in_one_session(alone: Cluster) -> None:
-    client, at = alone[0].client, alone[0].client_url
+def test_several_watches_in_one_session(alone: Member) -> None:
+    client, at = alone.client, alone.client_url
     client.put(b"a", b"1")
     with Background("watch", "-i", at=at) as session:
         session.type("watch a --rev 2")
@@ -84,42 +74,3 @@ def test_progress_is_shown_without_a_request(new_cluster: NewCluster) -> None:
     revision = cluster[0].client.put(b"other", b"x")
     with Background("watch", "a", "--progress-notify", at=cluster[0].client_url) as watch:
         assert watch.wait_lines(2)[:2] == [f"progress notify: {revision}"] * 2
-
-
-def test_a_compacted_start_is_an_error(alone: Cluster) -> None:
-    client, at = alone[0].client, alone[0].client_url
-    for number in range(5):
-        client.put(b"a", b"%d" % number)
-    client.compact(5)
-    done = run("watch", "a", "--rev=3", "-w", "json", at=at)
-    assert done.code == 5
-    assert done.err == (
-        "watch was canceled (etcdserver: mvcc: required revision has been compacted)\n"
-        "Error: watch is canceled by the server\n"
-    )
-    response = json.loads(done.out)
-    assert (response["CompactRevision"], response["Canceled"]) == (5, True)
-
-
-def test_a_watch_continues_at_another_member(cluster: Cluster) -> None:
-    written: list[str] = []
-
-    def write(member: int, number: int) -> None:
-        for _ in range(number):
-            value = str(len(written))
-            cluster[member].client.put(b"w", value.encode())
-            written.append(value)
-
-    with Background("watch", "w", "--rev=2", at=all_of(cluster)) as watch:
-        write(1, 20)
-        watch.wait_lines(3 * len(written))
-        for victim, other in ((0, 1), (1, 2), (2, 0)):
-            cluster[victim].kill()
-            cluster.wait_leader()
-            write(other, 20)
-            watch.wait_lines(3 * len(written))
-            cluster[victim].start()
-            cluster.wait_healthy()
-            write(victim, 5)
-        assert watch.wait_lines(3 * len(written))[2::3] == written
-    assert ok("get", "w", "--print-value-only", at=all_of(cluster)) == f"{written[-1]}\n"

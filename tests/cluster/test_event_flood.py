@@ -15,10 +15,8 @@ import pytest
 
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
-from tests.cluster.etcd_programs import needs_etcd
-from tests.cluster.kubernetes import ApiServer, Response
-from tests.cluster.space_stories.story import running_etcd
-from tests.cluster.test_kubernetes import PROGRAM
+from tests.cluster.etcd_programs import needs_etcd, running_etcd
+from tests.cluster.kubernetes import PROGRAM, ApiServer, Response
 
 pytestmark = [
     pytest.mark.compat,
@@ -166,7 +164,7 @@ async def test_without_a_quota_everyone_is_rejected(
 
 @needs_etcd
 async def test_on_etcd_everyone_is_rejected(tmp_path: Path) -> None:
-    with running_etcd(tmp_path, {"quota-backend-bytes": str(DATABASE_BYTES)}) as etcd:
+    with running_etcd(tmp_path, quota_backend_bytes=DATABASE_BYTES) as etcd:
         async with ApiServer(PROGRAM, tmp_path / "api", [etcd.client_url]) as server:
             flood = Flood(server)
             await flood.run()

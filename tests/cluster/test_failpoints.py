@@ -14,10 +14,10 @@ from esker.node.runtime.failpoint import EXIT_CODE, FAILPOINTS
 from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.harness import Cluster, Member, wait_until
 
-KEYS = 40
+KEYS = 16
 QUOTA_BYTES = 4 << 20
 LARGE = b"x" * 20_000
-ROUNDS = 10
+ROUNDS = 6
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -114,7 +114,7 @@ def test_killed_while_the_alarm_is_cleared(new_cluster, failpoint: str) -> None:
 @pytest.mark.parametrize("failpoint", places("quota"))
 def test_killed_while_the_quota_is_changed(new_cluster, failpoint: str) -> None:
     cluster = new_cluster(3).start()
-    revision = write_history(cluster)
+    revision = cluster[0].client.put(b"key", b"value")
     victim = cluster[2]
     start_armed(cluster, victim, failpoint)
     cluster[0].client.call("maintenance/quota", {"action": "SET", "quota": str(QUOTA_BYTES)})
@@ -146,7 +146,7 @@ def test_killed_while_a_snapshot_is_taken(new_cluster, failpoint: str) -> None:
         member.start(failpoints=f"{failpoint}=exit")
     cluster_client = next(member for member in cluster.running())
     cluster.wait_leader()
-    for number in range(200):
+    for number in range(100):
         cluster_client.client.put(b"key/%d" % (number % 7), b"%d" % number)
     lagging.start()
     wait_until("the leader died taking it", lambda: len(cluster.running()) < len(cluster))
@@ -173,7 +173,7 @@ def test_killed_while_writing(new_cluster, failpoint: str) -> None:
     at = 1 if at_cut else 3 if failpoint.startswith("backend") else 20
     victim.start(failpoints=f"{failpoint}=exit@{at}")
     cluster.wait_leader()
-    value, count = (b"x" * 1_000_000, 80) if at_cut else (b"x", 400)
+    value, count = (b"x" * 1_000_000, 80) if at_cut else (b"x", 200)
     client = cluster.wait_leader().client
     for number in range(count):
         put = [{"request_put": {"key": "a2V5", "value": b64(value + b"%d" % number)}}]

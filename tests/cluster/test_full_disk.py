@@ -76,14 +76,12 @@ def check_kept(member: Member, acknowledged: dict[bytes, bytes], *, serializable
         assert row is not None and row.value == value, key
 
 
-@pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
-def test_full_disk(leads: bool, cramped: Cluster, small_disk: Path) -> None:
+def test_full_disk(cramped: Cluster, small_disk: Path) -> None:
     first, second, third = cramped
     leader = cramped.wait_leader()
-    wanted = first if leads else second
-    if leader is not wanted:
-        leader.client.move_leader(wanted.id)
-        wait_until("the other leads", lambda: cramped.wait_leader() is wanted)
+    if leader is not first:
+        leader.client.move_leader(first.id)
+        wait_until("it leads", lambda: cramped.wait_leader() is first)
     acknowledged = {b"before": b"x"}
     first.client.put(b"before", b"x")
     ballast = fill(small_disk)

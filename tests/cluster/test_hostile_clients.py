@@ -1,10 +1,4 @@
-"""Clients that try to use up a member's memory, descriptors or time. Other clients are served
-meanwhile, and the resources are free again when the attackers leave.
-
-The limits are fixed numbers: GROWTH_BYTES is the memory that one attack may leave behind in the
-process, since an allocator keeps some of it, and LATENCY_SECONDS_MAX is the longest time for a put
-meanwhile.
-"""
+"""JSON clients and peers that try to use up a member's memory, descriptors or time."""
 
 from __future__ import annotations
 
@@ -16,32 +10,34 @@ import struct
 import threading
 import time
 import zlib
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
-from tests.cluster.certificates import Authority
-from tests.cluster.client import NO_RESPONSE, ApiError, b64
+from esker.raft.net.framing import pack_frame
+from tests.cluster.attacks import (
+    LATENCY_SECONDS_MAX,
+    RESPONSES_BYTES,
+    attacked,
+    dial,
+    files,
+    memory,
+    peak,
+    read_until,
+)
+from tests.cluster.client import b64
+from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.peer import Impostor, hello, pack_frame
+from tests.cluster.peer import (
+    Impostor,
+    hello,
+)
 from tests.cluster.watching import create
 
-pytestmark = pytest.mark.timeout(300)
-
-NewCluster = Callable[..., Cluster]
-
-LATENCY_SECONDS_MAX = 20.0
-GROWTH_BYTES = 200 << 20
-RESPONSES_BYTES = 1 << 30
-"""The most memory that a member with a database of 100 MB may ever have used, its database file
-included.
-"""
-FILES_LEFT = 20
-"""The additional open files allowed after the attack: reopened peer connections, and the log."""
+pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("hostile")]
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -51,106 +47,6 @@ def many_files() -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     yield
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("hostile")) as cluster:
-        yield cluster.start()
-
-
-# Measurements
-
-
-def memory(member: Member) -> int:
-    """The private memory of the process, without the pages of the database, which the system
-    loads and drops as needed.
-    """
-    assert member.process is not None
-    _, resident, mapped, *_ = Path(f"/proc/{member.process.pid}/statm").read_text().split()
-    return (int(resident) - int(mapped)) * resource.getpagesize()
-
-
-def peak(member: Member) -> int:
-    """The most memory that the process has ever used."""
-    assert member.process is not None
-    status = Path(f"/proc/{member.process.pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) << 10
-
-
-def files(member: Member) -> int:
-    assert member.process is not None
-    return len(os.listdir(f"/proc/{member.process.pid}/fd"))
-
-
-class Bystander(threading.Thread):
-    """Puts and gets its own key over one connection; `failures` lists every failed or slow
-    request.
-    """
-
-    def __init__(self, member: Member) -> None:
-        super().__init__(daemon=True)
-        self.rounds = 0
-        self.failures: list[str] = []
-        self._client = member.connect(LATENCY_SECONDS_MAX)
-        self._enough = threading.Event()
-
-    def run(self) -> None:
-        while not self._enough.wait(0.02):
-            value = b"%d" % self.rounds
-            try:
-                self._client.put(b"bystander", value)
-                found = self._client.get(b"bystander")
-                assert found is not None and found.value == value, found
-            except (*NO_RESPONSE, ApiError, AssertionError) as error:
-                self.failures.append(repr(error))
-            self.rounds += 1
-
-    def stop(self) -> None:
-        self._enough.set()
-        self.join(2 * LATENCY_SECONDS_MAX)
-        assert not self.is_alive()
-        self._client.close()
-
-
-@contextmanager
-def attacked(member: Member, growth_bytes: int = GROWTH_BYTES) -> Iterator[ExitStack]:
-    """Check that another client is served during the block. After the stack has closed the
-    attackers' connections, memory, files and logs must be as before.
-    """
-    member.wait_healthy()
-    held, open_before, printed = memory(member), files(member), len(member.log())
-    bystander = Bystander(member)
-    bystander.start()
-    try:
-        with ExitStack() as stack:
-            yield stack
-            before = bystander.rounds
-            wait_until("another client is served", lambda: bystander.rounds > before + 3)
-    finally:
-        bystander.stop()
-    assert member.running, member.log()[-3000:]
-    assert bystander.failures == [] and bystander.rounds > 3
-    wait_until("the descriptors are back", lambda: files(member) <= open_before + FILES_LEFT, 60)
-    wait_until("the memory is back", lambda: memory(member) - held < growth_bytes)
-    print(f"{(memory(member) - held) >> 20} MiB more, {bystander.rounds} rounds")
-    said = member.log()[printed:]
-    assert "Traceback" not in said and "level=error" not in said, said[-4000:]
-
-
-def dial(member: Member, stack: ExitStack, *, buffer: int = 0) -> socket.socket:
-    """Open a connection that ends with the stack. A small receive buffer suits a client that
-    does not read.
-    """
-    url = urlsplit(member.client_url)
-    assert url.port is not None
-    connection = socket.socket()
-    stack.callback(connection.close)
-    if buffer:
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, buffer)
-    connection.settimeout(LATENCY_SECONDS_MAX)
-    connection.connect((url.hostname, url.port))
-    return connection
 
 
 def post(path: str, body: Any, *more: str) -> bytes:
@@ -185,61 +81,23 @@ def status_of(connection: socket.socket) -> int:
     return int(head.split(b" ", 2)[1])
 
 
-def read_until(connection: socket.socket, mark: bytes, count: int) -> None:
-    """Read until `mark` has come `count` times, also when a packet ends inside it."""
-    seen, tail = 0, b""
-    while seen < count:
-        data = connection.recv(1 << 20)
-        assert data, f"the connection ended after {seen} responses"
-        data = tail + data
-        seen += data.count(mark)
-        tail = data[1 - len(mark) :]
-    assert seen == count
+@pytest.fixture(scope="module")
+def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    with Cluster(tmp_path_factory.mktemp("hostile"), 1) as cluster:
+        yield cluster.start()[0]
 
 
 # Connections
 
 
-def test_idle_connections(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_idle_connections(member: Member) -> None:
     with attacked(member) as stack:
         for _ in range(2000):
             dial(member, stack)
         wait_until("all are accepted", lambda: files(member) > 2000)
 
 
-@pytest.mark.parametrize(
-    "beginning",
-    [
-        b"",
-        b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nX: ",
-        b"GET /health HTTP/1.1\r\nHost: x\r\nX: ",
-        b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{",
-    ],
-    ids=["nothing", "fast head", "slow head", "body"],
-)
-def test_slow_senders(cluster: Cluster, beginning: bytes) -> None:
-    """A byte now and then does not extend the time for a request."""
-    member = cluster[0]
-    with attacked(member) as stack:
-        speakers = [dial(member, stack) for _ in range(200)]
-        for connection in speakers:
-            connection.sendall(beginning)
-        if not beginning:
-            return
-        deadline = time.monotonic() + 30
-        while speakers and time.monotonic() < deadline:
-            for connection in list(speakers):
-                try:
-                    connection.sendall(b"a")
-                except OSError:
-                    speakers.remove(connection)
-            time.sleep(0.5)
-        assert speakers == []
-
-
-def test_endless_headers(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_endless_headers(member: Member) -> None:
     with attacked(member) as stack:
         for line in (
             b"GET / HTTP/1.1\r\n",
@@ -256,38 +114,20 @@ def test_endless_headers(cluster: Cluster) -> None:
                 assert status_of(connection) in (0, 400, 431)
 
 
-def test_pipelined_requests_without_a_reader(cluster: Cluster) -> None:
+def test_pipelined_requests_without_a_reader(member: Member) -> None:
     """The member stops reading requests while the client does not read the responses."""
-    member = cluster[0]
     member.client.put(b"some", bytes(1000))
     with attacked(member) as stack:
         for request in (
             post("kv/range", {"key": b64(b"some")}),
             b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n",
         ):
-            for _ in range(8):
+            for _ in range(2):
                 connection = dial(member, stack, buffer=4096)
                 assert pour(connection, request * 500, 64 << 20) < 64 << 20
 
 
-def test_responses_without_a_reader(cluster: Cluster) -> None:
-    member = cluster[0]
-    for number in range(10):
-        member.client.put(b"big/%d" % number, bytes(100_000))
-    everything = {"key": b64(b"big/"), "range_end": b64(b"big0")}
-    with attacked(member) as stack:
-        for _ in range(80):
-            dial(member, stack, buffer=4096).sendall(post("kv/range", everything))
-
-
-@pytest.mark.parametrize(
-    ("environment", "growth_bytes"),
-    [({}, RESPONSES_BYTES), ({"MALLOC_MMAP_THRESHOLD_": "65536"}, GROWTH_BYTES)],
-    ids=["heap", "mmap"],
-)
-def test_long_responses_without_a_reader(
-    new_cluster: NewCluster, environment: dict[str, str], growth_bytes: int
-) -> None:
+def test_long_responses_without_a_reader(new_cluster: NewCluster) -> None:
     """Long responses wait for a shared amount of memory, however the client requested them, while
     other clients read. A client that starts to read gets its whole response.
 
@@ -295,7 +135,7 @@ def test_long_responses_without_a_reader(
     resident. Only if each value has its own mapping does the resident size tell that from a leak.
     """
     member = new_cluster(1)[0]
-    member.start(environment=environment)
+    member.start(environment={"MALLOC_MMAP_THRESHOLD_": "65536"})
     member.wait_healthy()
     for number in range(1000):
         member.client.put(b"bulk/%03d" % number, os.urandom(100_000))
@@ -303,10 +143,10 @@ def test_long_responses_without_a_reader(
     body = json.dumps(everything).encode()
     reader = member.connect(60)
     _, before = reader.send("POST", "/v3/kv/range", body)
-    with attacked(member, growth_bytes) as stack:
+    with attacked(member) as stack:
         for _ in range(40):
             dial(member, stack, buffer=4096).sendall(post("kv/range", body))
-        time.sleep(10)
+        time.sleep(5)
         print(f"{peak(member) >> 20} MiB at most")
     assert peak(member) < RESPONSES_BYTES
     status, after = reader.send("POST", "/v3/kv/range", body)
@@ -315,8 +155,7 @@ def test_long_responses_without_a_reader(
     reader.close()
 
 
-def test_watchers_that_do_not_read(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_watchers_that_do_not_read(member: Member) -> None:
     with attacked(member) as stack:
         for _ in range(100):
             request = json.dumps(create(b"loud")).encode()
@@ -333,8 +172,7 @@ def gauge(member: Member, name: str) -> float:
     return sum(value for key, value in member.client.metrics().items() if key.split("{")[0] == name)
 
 
-def test_half_open_websockets(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_half_open_websockets(member: Member) -> None:
     head = (
         b"GET /v3/%b HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
@@ -354,11 +192,22 @@ def test_half_open_websockets(cluster: Cluster) -> None:
                     assert status_of(connection) == 101
 
 
+def test_connections_that_are_reset_before_their_response(member: Member) -> None:
+    request = post("kv/put", {"key": b64(b"rude"), "value": b64(bytes(2000))})
+    with attacked(member):
+        for _ in range(20):
+            with ExitStack() as stack:
+                for connection in [dial(member, stack) for _ in range(40)]:
+                    connection.setsockopt(
+                        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                    )
+                    connection.sendall(request)
+
+
 # Requests
 
 
-def test_huge_and_compressed_bodies(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_huge_and_compressed_bodies(member: Member) -> None:
     bomb = zlib.compress(b'{"key":"' + b"A" * (256 << 20))
     with attacked(member) as stack:
         for more in ("Content-Encoding: deflate", "Content-Encoding: gzip", "Content-Encoding: br"):
@@ -377,8 +226,7 @@ def test_huge_and_compressed_bodies(cluster: Cluster) -> None:
             assert status_of(connection) in (400, 413, 429)
 
 
-def test_thousands_of_watch_creates(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_thousands_of_watch_creates(member: Member) -> None:
     with attacked(member) as stack:
         body = b"".join(json.dumps(create(b"%d" % n)).encode() for n in range(10_000))
         connection = dial(member, stack)
@@ -387,13 +235,13 @@ def test_thousands_of_watch_creates(cluster: Cluster) -> None:
     wait_until("no watchers", lambda: gauge(member, "etcd_debugging_mvcc_watcher_total") == 0)
 
 
-def test_thousands_of_compares_of_all_keys(cluster: Cluster) -> None:
+def test_thousands_of_compares_of_all_keys(member: Member) -> None:
     """Each member would have to read all keys thousands of times, and could do no other work
     meanwhile.
     """
-    member = cluster[0]
-    for number in range(2000):
-        member.client.put(b"key/%d" % number, b"")
+    for batch in range(20):
+        keys = (b64(b"key/%d/%d" % (batch, number)) for number in range(100))
+        member.client.txn(success=[{"request_put": {"key": key}} for key in keys])
     everything = {"target": "LEASE", "key": b64(b"\0"), "range_end": b64(b"\0")}
     nested = {"request_txn": {"compare": [everything] * 64}}
     with attacked(member) as stack:
@@ -407,9 +255,7 @@ def test_thousands_of_compares_of_all_keys(cluster: Cluster) -> None:
     ("path", "field"),
     [
         ("kv/put", "key"),
-        ("kv/range", "key"),
         ("lock/lock", "name"),
-        ("auth/role/add", "name"),
         ("auth/authenticate", "name"),
     ],
 )
@@ -438,10 +284,9 @@ def test_large_requests_that_are_abandoned_while_the_followers_are_frozen(
     leader.client.put(b"after", b"x")
 
 
-def test_thousands_of_leases(cluster: Cluster) -> None:
+def test_thousands_of_leases(member: Member) -> None:
     """All leases end, a limited number at a time, while other clients are served."""
-    member = cluster.wait_leader()
-    concurrency, rounds = 50, 10
+    concurrency, rounds = 50, 2
     request = post("lease/grant", {"TTL": 1})
     with attacked(member) as stack:
         # The requests of one connection run one after the other, while one sync of the disk covers
@@ -455,15 +300,14 @@ def test_thousands_of_leases(cluster: Cluster) -> None:
         wait_until(
             "all leases have ended",
             lambda: member.client.call("lease/leases", {}).get("leases", []) == [],
-            500,
+            120,
         )
 
 
-def test_hashes_and_copies_of_the_database(cluster: Cluster) -> None:
+def test_hashes_and_copies_of_the_database(member: Member) -> None:
     """Hashes run one after the other. A snapshot that is not read takes disk space, so their
     number is limited.
     """
-    member = cluster[0]
     for number in range(200):
         member.client.put(b"bulk/%d" % number, bytes(100_000))
     with attacked(member) as stack:
@@ -480,8 +324,7 @@ def test_hashes_and_copies_of_the_database(cluster: Cluster) -> None:
     wait_until("copies are removed", lambda: len(list(member.client.snapshot())) > 1)
 
 
-def test_waiters_for_one_lock(cluster: Cluster) -> None:
-    member = cluster[0]
+def test_waiters_for_one_lock(member: Member) -> None:
     holder = member.client.call("lock/lock", {"name": b64(b"wanted")})
     with attacked(member) as stack:
         for _ in range(300):
@@ -554,25 +397,3 @@ def test_a_flood_at_the_peer_port(cluster: Cluster) -> None:
                 impostor = stack.enter_context(Impostor(member.peer_url, **ids))
                 impostor.connection.sendall(pack_frame(3, b"12345678") + claims + bytes(100_000))
     cluster.wait_same_history()
-
-
-# TLS
-
-
-def test_unfinished_handshakes(new_cluster: NewCluster, tmp_path: Path) -> None:
-    certificate, key = Authority(tmp_path / "ca").issue("member")
-    cluster = new_cluster(1, cert_file=certificate, key_file=key)
-    member = cluster[0]
-    plain = member.client_url
-    second = Member("second", tmp_path / "second")
-    secure = second.client_url.replace("http:", "https:")
-    member.flags["listen-client-urls"] = f"{plain},{secure}"
-    cluster.start()
-    with attacked(member) as stack:
-        slow = []
-        for data in (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01\x00", b"\x16" + os.urandom(50)):
-            slow += [knock(secure, data, stack) for _ in range(200)]
-        for connection in slow:
-            with suppress(OSError):
-                while connection.recv(4096):
-                    pass

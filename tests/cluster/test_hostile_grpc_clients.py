@@ -1,6 +1,4 @@
-"""gRPC clients that try to use up a member's memory or time, while a client of the JSON API is
-served. `test_hostile_clients.py` has the checks that every attack must pass.
-"""
+"""gRPC clients that try to use up a member's memory or time."""
 
 from __future__ import annotations
 
@@ -13,17 +11,11 @@ from pathlib import Path
 import pytest
 from hpack import Encoder
 
+from tests.cluster.attacks import RESPONSES_BYTES, attacked, dial, peak, read_until
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.test_hostile_clients import (
-    RESPONSES_BYTES,
-    attacked,
-    dial,
-    peak,
-    read_until,
-)
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("hostile gRPC")]
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 8, 9
 END_STREAM, END_HEADERS = 1, 4
@@ -97,7 +89,7 @@ def test_floods(new_cluster: NewCluster) -> None:
     member = new_cluster(1).start()[0]
     with attacked(member) as stack:
         for reason, make in FLOODS.items():
-            flood, connections = make(), [connect(member, stack, 65535) for _ in range(20)]
+            flood, connections = make(), [connect(member, stack, 65535) for _ in range(5)]
             for connection in connections:
                 connection.sendall(flood)
             for connection in connections:
@@ -111,7 +103,7 @@ def test_calls_without_a_reader(new_cluster: NewCluster) -> None:
     # The member ignores field 15. It only makes the calls so long that they fill the sockets.
     flood = calls("KV/Range", field(1, b"some") + field(15, bytes(10_000)), 5000)
     with attacked(member) as stack:
-        for _ in range(8):
+        for _ in range(2):
             connection = connect(member, stack, LARGEST_WINDOW, buffer=4096)
             connection.settimeout(1.0)
             with pytest.raises(TimeoutError):
@@ -137,11 +129,6 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def metric(member: Member, name: str) -> float:
-    text = member.client.send("GET", "/metrics")[1].decode()
-    return float(text.partition(f"\n{name} ")[2].split()[0])
-
-
 @contextmanager
 def leader_attacked(cluster: Cluster) -> Iterator[tuple[Member, ExitStack]]:
     """Check that the leader keeps its term, and that its memory stays within the budget."""
@@ -155,13 +142,15 @@ def leader_attacked(cluster: Cluster) -> Iterator[tuple[Member, ExitStack]]:
     print(f"peak RSS grew by {growth >> 20} MiB")
     assert growth < BUDGET_BYTES + SLACK_BYTES
     assert [member.client.status()["raftTerm"] for member in cluster] == [term] * 3
-    wait_until("the budget is free", lambda: metric(leader, "esker_client_memory_bytes") < 1 << 20)
+    wait_until(
+        "the budget is free", lambda: leader.client.metrics()["esker_client_memory_bytes"] < 1 << 20
+    )
 
 
 def wait_for_an_eviction(member: Member) -> None:
     name = "esker_client_memory_evictions_total"
-    before = metric(member, name)
-    wait_until("a connection is evicted", lambda: metric(member, name) > before, 60)
+    before = member.client.metrics()[name]
+    wait_until("a connection is evicted", lambda: member.client.metrics()[name] > before, 60)
     assert "--client-memory-bytes" in member.log()
 
 

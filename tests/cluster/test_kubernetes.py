@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -15,11 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster
-from tests.cluster.kubernetes import ApiServer, Event
+from tests.cluster.kubernetes import CONFIG_MAPS, PROGRAM, ApiServer, Event
 
-PROGRAM = os.environ.get("KUBE_APISERVER", "")
 SERVICES = "/api/v1/namespaces/default/services"
-CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 COUNT = 2_000
 """The number of Services. With 10,000, the test outlasts its tier."""
 CLIENTS = 32

@@ -22,11 +22,10 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
 from tests.cluster.etcd_programs import ANY_ETCD, REFERENCE, needs_etcd, needs_reference, started
 from tests.cluster.harness import Cluster, free_port, wait_until
-from tests.cluster.kubernetes import ApiServer, Event
+from tests.cluster.kubernetes import CONFIG_MAPS, PROGRAM, ApiServer, Event
 from tests.cluster.operating import says
-from tests.cluster.test_kubernetes import CONFIG_MAPS, PROGRAM
+from tests.cluster.secure import secure_cluster
 from tests.cluster.test_kubernetes import pytestmark as pytestmark  # noqa: PLC0414
-from tests.cluster.test_tls import secure_cluster
 
 
 async def create(server: ApiServer, name: str) -> None:

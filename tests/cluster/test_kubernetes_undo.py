@@ -8,8 +8,7 @@ from pathlib import Path
 
 from tests.cluster.eskerctl import all_of, ok
 from tests.cluster.harness import Cluster
-from tests.cluster.kubernetes import ApiServer
-from tests.cluster.test_kubernetes import PROGRAM
+from tests.cluster.kubernetes import PROGRAM, ApiServer
 from tests.cluster.test_kubernetes import pytestmark as pytestmark  # noqa: PLC0414
 from tests.docs.pages import ROOT, steps
 

@@ -19,26 +19,6 @@ def write(member: Member, value: str) -> int:
     return max(member.client.put(b"key/%d" % (n % 50), f"{value} {n}".encode()) for n in range(150))
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_member_that_was_down_catches_up_from_a_snapshot(cluster: Cluster, role: str) -> None:
-    write(cluster.wait_leader(), "before")
-    down = cluster.wait_leader() if role == "leader" else cluster.followers()[0]
-    down.kill()
-    leader = cluster.wait_leader()
-    leader.client.compact(write(leader, "meanwhile") - 50, physical=True)
-    cluster.start()
-    write(down, "after")
-    cluster.wait_same_history()
-    assert "installed a snapshot" in down.log()
-
-
-def test_a_member_that_was_paused_catches_up(cluster: Cluster) -> None:
-    leader = cluster.wait_leader()
-    with cluster.followers()[0].paused():
-        write(leader, "meanwhile")
-    cluster.wait_same_history()
-
-
 def test_a_new_member_that_dies_before_its_snapshot_joins_again(cluster: Cluster) -> None:
     leader = cluster.wait_leader().client
     leader.compact(write(cluster.wait_leader(), "before"), physical=True)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 from http.client import HTTPConnection
-from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
+from tests.cluster.attacks import memory
 from tests.cluster.client import prefix_end
 from tests.cluster.harness import Member
 from tests.cluster.watching import create_prefix
@@ -19,13 +19,6 @@ KEYS = 200
 VALUE = b"x" * 999_999
 GROWTH_MAX = KEYS * len(VALUE) + (64 << 20)
 """Watchers with fragments share one copy of the previous values, encoded piece by piece."""
-
-
-def memory(member: Member) -> int:
-    assert member.process is not None
-    status = Path(f"/proc/{member.process.pid}/status").read_text()
-    (line,) = (line for line in status.splitlines() if line.startswith("RssAnon"))
-    return int(line.split()[1]) << 10
 
 
 class Reader:

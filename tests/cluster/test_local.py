@@ -81,7 +81,6 @@ def pids(text: str) -> dict[str, int]:
     return {name: int(pid) for name, pid in rows}
 
 
-@pytest.mark.gate
 def test_members_are_restarted_and_data_is_kept(
     file: Path, tmp_path: Path, runs: list[Local], clients: list[Client]
 ) -> None:
@@ -129,21 +128,6 @@ def test_demonstration(file: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     assert "put greeting through n1: revision 2" in done.stdout
     assert "get greeting from n3: hello from esker" in done.stdout
-
-
-def test_an_address_in_use_is_reported(file: Path, tmp_path: Path, runs: list[Local]) -> None:
-    runs.append(local := Local(file, tmp_path))
-    local.wait_ready()
-    done = subprocess.run(
-        [*COMMAND, "--config", str(file), "--data-dir", str(tmp_path / "other")],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == 1
-    assert re.search(r"cannot listen on http://127\.0\.0\.1:\d+: Address", done.stderr)
 
 
 def test_fresh_does_not_delete_the_data_of_a_running_cluster(

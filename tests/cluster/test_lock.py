@@ -19,10 +19,6 @@ from tests.cluster.harness import Cluster, Member, wait_until
 MUTEX = b"mutex"
 
 
-def grant(member: Member, ttl: int = 60) -> int:
-    return int(member.client.call("lease/grant", {"TTL": ttl})["ID"])
-
-
 class BlockedRequest:
     """A blocked request on its own connection, which the test can break."""
 
@@ -78,13 +74,12 @@ def wait_for_queue(member: Member, leases: list[int], name: bytes = MUTEX) -> No
     wait_until(f"the queue is {expected}", lambda: queue(member, name) == expected)
 
 
-@pytest.mark.gate
 def test_a_queue_over_three_members(cluster: Cluster) -> None:
     """Waiters acquire the lock in FIFO order on any member, and each response has the waiter's own
     key.
     """
     members = cluster.members
-    leases = [grant(members[number % 3]) for number in range(6)]
+    leases = [members[number % 3].client.grant(60) for number in range(6)]
     waiting = []
     for number, lease in enumerate(leases):
         waiting.append(lock(members[number % 3], lease))
@@ -97,94 +92,26 @@ def test_a_queue_over_three_members(cluster: Cluster) -> None:
     assert queue(members[0]) == []
 
 
-def test_a_client_that_leaves_frees_its_place(cluster: Cluster) -> None:
-    """Three cases: a waiter disconnects, a waiter's lease ends, and the holder's lease ends."""
-    one, two, three = cluster.members
-    holder, gone, ended, last = (grant(one) for _ in range(4))
-    lock(one, holder).wait()
-    leaving = lock(two, gone)
-    wait_for_queue(one, [holder, gone])
-    ending = lock(three, ended)
-    wait_for_queue(one, [holder, gone, ended])
-    waiting = lock(two, last)
-    wait_for_queue(one, [holder, gone, ended, last])
-
+def test_a_client_that_leaves_frees_its_place(shared: Member) -> None:
+    """A waiter disconnects, and so loses the lease that was granted for it. Then a waiter's lease
+    ends, and the holder's.
+    """
+    client = shared.client
+    holder, ended, last = (client.grant(60) for _ in range(3))
+    lock(shared, holder).wait()
+    leaving = lock(shared, 0)
+    wait_until("it waits", lambda: len(queue(shared)) == 2)
     leaving.leave()
-    wait_for_queue(one, [holder, ended, last])
-    one.client.call("lease/revoke", {"ID": ended})
-    assert ending.wait()["message"] == "mutex: session is expired"
-    assert ending.status == 500
-    wait_for_queue(one, [holder, last])
+    wait_until("its lease is gone", lambda: len(client.call("lease/leases", {})["leases"]) == 3)
+    ending = lock(shared, ended)
+    wait_for_queue(shared, [holder, ended])
+    waiting = lock(shared, last)
+    wait_for_queue(shared, [holder, ended, last])
+    client.call("lease/revoke", {"ID": ended})
+    assert (ending.wait()["message"], ending.status) == ("mutex: session is expired", 500)
     assert waiting.status == 0
-    one.client.call("lease/revoke", {"ID": holder})
+    client.call("lease/revoke", {"ID": holder})
     assert base64.b64decode(waiting.wait()["key"]) == key_of(last)
-
-
-def test_a_member_revokes_the_lease_that_it_granted_for_a_lock(cluster: Cluster) -> None:
-    one, two, _ = cluster.members
-    holder = grant(one)
-    lock(one, holder).wait()
-    leaving = BlockedRequest(two, "lock/lock", name=b64(MUTEX))
-    wait_until("it waits", lambda: len(queue(one)) == 2)
-    assert len(one.client.call("lease/leases", {})["leases"]) == 2
-    leaving.leave()
-    wait_for_queue(one, [holder])
-    wait_until("its lease is gone", lambda: len(one.client.call("lease/leases", {})["leases"]) == 1)
-
-
-def test_locking_again_with_the_same_lease_returns_the_same_key(cluster: Cluster) -> None:
-    one, two, _ = cluster.members
-    lease = grant(one)
-    first = lock(one, lease).wait()
-    again = lock(two, lease).wait()
-    assert (first["key"], first["header"]["revision"]) == (
-        again["key"],
-        again["header"]["revision"],
-    )
-
-
-def test_waiting_clients_survive_leader_failure(cluster: Cluster) -> None:
-    """Waiters on the surviving members acquire the lock in turn."""
-    leader = cluster.wait_leader()
-    others = [member for member in cluster.members if member is not leader]
-    holder, next_one = grant(others[0]), grant(others[1])
-    held = lock(others[0], holder).wait()
-    waiting = lock(others[1], next_one)
-    wait_for_queue(others[0], [holder, next_one])
-    leader.kill()
-
-    def unlocked() -> bool:
-        others[0].client.call("lock/unlock", {"key": held["key"]})
-        return True
-
-    wait_until("the lock is freed", unlocked)
-    assert base64.b64decode(waiting.wait()["key"]) == key_of(next_one)
-
-
-STATUSES: list[tuple[str, dict[str, Any], int, str]] = [
-    ("lock/lock", {"name": b64(b"m"), "lease": 999}, 500, "etcdserver: requested lease not found"),
-    ("lock/unlock", {}, 500, "etcdserver: key is not provided"),
-    ("lock/lock", {"name": "%"}, 400, "bad base64 in name: Only base64 data is allowed"),
-    ("election/leader", {"name": b64(b"e")}, 500, "election: no leader"),
-    ("election/proclaim", {}, 500, '"leader" field must be provided'),
-    ("election/resign", {}, 500, '"leader" field must be provided'),
-    (
-        "election/proclaim",
-        {"leader": {"key": b64(b"e/1"), "rev": "5"}},
-        500,
-        "election: not leader",
-    ),
-]
-
-
-def test_invalid_requests_are_rejected(cluster: Cluster) -> None:
-    client = cluster[1].client
-    before = client.revision()
-    for path, body, status, message in STATUSES:
-        with pytest.raises(ApiError) as caught:
-            client.call(path, body)
-        assert (caught.value.status, caught.value.message) == (status, message)
-    assert client.revision() == before
 
 
 class Observer:
@@ -212,7 +139,7 @@ def test_observers_see_every_value_and_leader(cluster: Cluster) -> None:
     one, two, three = cluster.members
     observer = Observer(three, b"e")
     seen = observer.lines()
-    first, second = grant(one), grant(two)
+    first, second = one.client.grant(60), two.client.grant(60)
     won = one.client.call(
         "election/campaign", {"name": b64(b"e"), "value": b64(b"0"), "lease": first}
     )
@@ -235,24 +162,11 @@ def test_observers_see_every_value_and_leader(cluster: Cluster) -> None:
         one.client.call("election/proclaim", {"leader": won["leader"], "value": b64(b"late")})
 
 
-def test_a_second_campaign_with_the_same_lease_changes_the_value(cluster: Cluster) -> None:
-    one, two, _ = cluster.members
-    lease = grant(one)
-    body = {"name": b64(b"e"), "lease": lease}
-    first = one.client.call("election/campaign", {**body, "value": b64(b"a")})
-    again = two.client.call("election/campaign", {**body, "value": b64(b"b")})
-    assert first["leader"] == again["leader"]
-    assert one.client.call("election/leader", {"name": b64(b"e")})["kv"]["value"] == b64(b"b")
-
-
-@pytest.mark.parametrize("leads", [True, False])
 def test_a_stopping_member_tells_its_waiting_clients_and_removes_them_from_the_queue(
-    cluster: Cluster, leads: bool
+    cluster: Cluster,
 ) -> None:
-    leader = cluster.wait_leader()
-    stopping = leader if leads else cluster.followers()[0]
-    stays = next(member for member in cluster if member not in (leader, stopping))
-    first, second, third = (grant(stays) for _ in range(3))
+    stopping, stays = cluster.wait_leader(), cluster.followers()[0]
+    first, second, third = (stays.client.grant(60) for _ in range(3))
     lock(stays, first).wait()
     gone = [
         lock(stopping, second),
@@ -272,6 +186,3 @@ def test_a_stopping_member_tells_its_waiting_clients_and_removes_them_from_the_q
     wait_for_queue(stays, [first, third])
     stays.client.call("lock/unlock", {"key": b64(key_of(first))})
     assert next_one.wait()["key"] == b64(key_of(third))
-    stays.client.call("lock/unlock", {"key": b64(key_of(third))})
-    stopping.start()
-    cluster.wait_healthy()

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Member, wait_until
 
 
-@pytest.mark.gate
 def test_one_survivor_forms_a_new_cluster_that_grows_again(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:

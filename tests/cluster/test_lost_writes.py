@@ -8,14 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.operating import all_vote
 
 
-@pytest.mark.gate
 def test_the_member_with_the_lost_writes_stops_and_keeps_them(
     cluster: Cluster, tmp_path: Path
 ) -> None:

@@ -9,40 +9,7 @@ import pytest
 
 from tests.cluster.client import ApiError
 from tests.cluster.harness import PATIENT, Cluster, Member, free_port, wait_until
-
-CONNECTED_SECONDS = 5.0
-"""Members must have been connected for this long before a voter is added or removed."""
-
-
-def newcomer(cluster: Cluster, name: str, root: Path) -> Member:
-    """A joining member, configured with the current membership."""
-    member = Member(name, root / name)
-    known = [f"{each.name}={each.peer_url}" for each in cluster if each.name != name]
-    initial = ",".join([*known, f"{name}={member.peer_url}"])
-    token = cluster[0].flags["initial-cluster-token"]
-    member.flags = {
-        "initial-cluster": initial,
-        "initial-cluster-token": token,
-        "initial-cluster-state": "existing",
-    }
-    return member
-
-
-def add(via: Member, added: Member, *, learner: bool = False) -> int:
-    body = {"peerURLs": [added.peer_url], "isLearner": learner}
-    return int(via.client.call("cluster/member/add", body)["member"]["ID"])
-
-
-def eventually(via: Member, path: str, number: int) -> dict[str, object]:
-    """Retry a call until the cluster is healthy enough to serve it."""
-    responses: list[dict[str, object]] = []
-
-    def responded() -> bool:
-        responses.append(via.client.call(path, {"ID": number}))
-        return True
-
-    wait_until(f"{path} of {number:x}", responded)
-    return responses[0]
+from tests.cluster.operating import add, eventually, move, newcomer
 
 
 def error_of(via: Member, path: str, body: dict[str, object]) -> tuple[int, int, str]:
@@ -247,15 +214,6 @@ def test_a_returning_member_is_needed_by_members_that_it_does_not_know(tmp_path:
         absent.start()
         wait_until("they write together", lambda: bool(absent.client.put(b"still", b"here")))
         assert left.client.get(b"still") is not None
-
-
-def move(member: Member, via: Member) -> None:
-    """Give a member another peer URL, and restart it there."""
-    moved = f"http://127.0.0.1:{free_port()}"
-    via.client.call("cluster/member/update", {"ID": member.id, "peerURLs": [moved]})
-    member.stop()
-    member.peer_url = moved
-    member.start()
 
 
 def test_a_member_with_a_new_url_is_found(tmp_path: Path) -> None:

@@ -24,10 +24,15 @@ from tests.cluster import eskerctl
 from tests.cluster.client import NO_RESPONSE, ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.logins import CHEAP, switch_on
 from tests.cluster.operating import (
+    add,
+    eventually,
     follow,
     grow,
     has_writes,
+    move,
+    newcomer,
     restore,
     save,
     says,
@@ -35,8 +40,6 @@ from tests.cluster.operating import (
     wait_whole,
 )
 from tests.cluster.storage_faults import FAULTS, WRITES, database, read, write
-from tests.cluster.test_auth import CHEAP, switch_on
-from tests.cluster.test_members import add, eventually, move, newcomer
 
 pytestmark = pytest.mark.timeout(180)
 

@@ -10,9 +10,9 @@ from esker.node.apply.prefix_quotas import COUNT_BYTES
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok
-from tests.cluster.etcd_programs import Programs
+from tests.cluster.etcd_programs import Programs, on_each_etcd
 from tests.cluster.harness import Cluster, wait_until
-from tests.cluster.test_etcd_files import new_etcd, on_each_etcd
+from tests.cluster.test_etcd_files import new_etcd
 
 PATH = "maintenance/quota/prefix"
 PREFIX = b"/events/"
@@ -59,7 +59,6 @@ def restored(new_cluster: NewCluster, snapshot: Path) -> Cluster:
     return cluster.start()
 
 
-@pytest.mark.gate
 def test_usage_survives_crashes_a_snapshot_and_a_restore(
     new_cluster: NewCluster, tmp_path: Path
 ) -> None:

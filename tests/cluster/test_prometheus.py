@@ -15,15 +15,14 @@ from string import Template
 
 import pytest
 
-from tests.cluster.backups import BackupProcess
+from tests.cluster.backups import BackupProcess, new_backup
 from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.operating import add, eventually, newcomer
 from tests.cluster.prometheus import RULES, Prometheus, Targets, scraping
 from tests.cluster.storage_faults import all_vote
-from tests.cluster.test_backup import new_backup
-from tests.cluster.test_members import add, eventually, newcomer
 from tests.cluster.test_space_recover import ALL_HISTORY, QUOTA_BYTES, fill
 
 DASHBOARD = json.loads(RULES.with_name("dashboard.json").read_text())

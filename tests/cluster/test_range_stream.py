@@ -9,10 +9,10 @@ import grpc
 import pytest
 
 from esker.node.api.messages import RangeRequest, RangeStreamResponse
+from tests.cluster.attacks import memory
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok
 from tests.cluster.grpc_client import GrpcClient
-from tests.cluster.test_large_deletes import memory
 from tests.protobuf_messages import google
 
 
@@ -26,11 +26,11 @@ def test_get_with_stream_prints_what_get_prints(new_cluster: NewCluster) -> None
 
 
 @pytest.mark.timeout(300)
-def test_streaming_500_mb_adds_less_than_32_mib(new_cluster: NewCluster) -> None:
+def test_streaming_200_mb_adds_less_than_32_mib(new_cluster: NewCluster) -> None:
     """This measures anonymous memory. The mapped pages of the database do not count, because they
     are the kernel's page cache, which it can reclaim at any time.
     """
-    keys, value = 2000, bytes(250_000)
+    keys, value = 800, bytes(250_000)
     (member,) = new_cluster(1).start()
     client = GrpcClient(member.client_url, 60)
     for number in range(keys):

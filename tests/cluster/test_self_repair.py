@@ -10,9 +10,9 @@ from tests.cluster import eskerctl
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.logins import CHEAP, switch_on
 from tests.cluster.operating import follow, says
 from tests.cluster.storage_faults import all_vote
-from tests.cluster.test_auth import CHEAP, switch_on
 
 
 def test_a_member_that_loses_its_log_while_running_repairs_itself(cluster: Cluster) -> None:

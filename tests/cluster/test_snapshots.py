@@ -12,17 +12,10 @@ import pytest
 
 from tests.cluster.client import ApiError
 from tests.cluster.eskerctl import Background, all_of, ok, run
-from tests.cluster.etcd_programs import Programs, started
+from tests.cluster.etcd_programs import Programs, on_each_etcd, started
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.processes import children, unnamed_files
-from tests.cluster.test_etcd_files import (
-    ALL,
-    LEASES,
-    NewCluster,
-    new_etcd,
-    on_each_etcd,
-    write_history,
-)
+from tests.cluster.test_etcd_files import ALL, LEASES, NewCluster, new_etcd, write_history
 from tests.etcd_snapshots import in_lmdb_format
 
 

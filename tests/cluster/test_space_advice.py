@@ -18,9 +18,8 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok
 from tests.cluster.etcd_programs import ANY_ETCD, needs_etcd, started
 from tests.cluster.harness import Cluster, wait_until
-from tests.cluster.kubernetes import ApiServer
+from tests.cluster.kubernetes import PROGRAM, ApiServer
 from tests.cluster.test_event_flood import FLOODER, FULL, Flood
-from tests.cluster.test_kubernetes import PROGRAM
 from tests.cluster.test_patroni import INITDB, PATRONI, Node, leadership
 from tests.cluster.vault import VAULT, running_vault
 

@@ -22,7 +22,7 @@ from tests.cluster.etcd_programs import (
     started,
 )
 from tests.cluster.harness import wait_until
-from tests.cluster.test_members import add, newcomer
+from tests.cluster.operating import add, newcomer
 
 QUOTA_BYTES = 4 << 20
 ALL_HISTORY = {"auto_compaction_retention": 0}
@@ -59,7 +59,6 @@ def fill(client: Client) -> None:
     wait_until("the alarm is raised", lambda: bool(client.alarms()))
 
 
-@pytest.mark.gate
 @on_each_server
 def test_a_full_cluster_is_examined_explained_and_recovered(
     server: Programs, new_cluster: NewCluster
@@ -133,7 +132,7 @@ def test_space_and_doctor_agree(server: Programs, new_cluster: NewCluster) -> No
 def test_an_interrupted_recovery_is_finished_by_the_next_run(
     server: Programs, new_cluster: NewCluster
 ) -> None:
-    cluster = started(new_cluster(3, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), server)
+    cluster = started(new_cluster(2, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY), server)
     client, at = cluster[0].client, all_of(cluster)
     fill(client)
     before = list(client.everything())
@@ -240,3 +239,18 @@ def test_esker_makes_a_new_report_itself(new_cluster: NewCluster) -> None:
         assert [top["key"] for top in report["top_keys"]] == ["/a/1"]
     assert "2 keys, 2 revisions" in ok("space", at=client.url)
     assert client.metrics()["etcd_disk_backend_snapshot_duration_seconds_count"] == 0
+
+
+def test_keep_retains_the_revisions_that_clients_still_need(new_cluster: NewCluster) -> None:
+    client = new_cluster(1, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()[0].client
+    old = client.put(b"/config", b"old")
+    fill(client)
+    newest = client.revision()
+    run("space", "recover", "--keep=10", "--dry-run", at=client.url)
+    run("space", "recover", "--keep=10000", "-y", at=client.url)
+    assert client.get(b"/config", revision=old), "neither run compacts"
+    ok("space", "recover", "--keep=10", "--yes", at=client.url)
+    assert client.get(b"/config", revision=newest - 10)
+    with pytest.raises(ApiError, match="required revision has been compacted"):
+        client.get(b"/config", revision=newest - 11)
+    client.put(b"/new", b"")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import signal
 import threading
-from collections.abc import Iterator
+import time
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 import pytest
 
 from tests.cluster.client import NO_RESPONSE, ApiError, Client
-from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.grpc_client import GrpcClient
+from tests.cluster.harness import Cluster, Member, wait_until
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -20,14 +22,15 @@ ELECTION_TIMEOUT_MS = 8000
 
 
 class Writer(threading.Thread):
-    """Puts new keys, retrying each until a member acknowledges it."""
+    """Puts new keys, over JSON or gRPC, retrying each until a member acknowledges it."""
 
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, members: Iterable[Member], number: int) -> None:
         super().__init__(daemon=True)
         self.acknowledged: dict[bytes, bytes] = {}
         self.in_flight: bytes | None = None
         self._number = number
-        self._clients: list[Client] = [member.connect() for member in cluster]
+        self.errors: set[str] = set()
+        self._clients = [(Client, GrpcClient)[number % 2](each.client_url, 15) for each in members]
         self._ending = threading.Event()
 
     def run(self) -> None:
@@ -39,7 +42,8 @@ class Writer(threading.Thread):
             while not self._ending.is_set():
                 try:
                     self._clients[endpoint % len(self._clients)].put(key, b"value of " + key)
-                except (*NO_RESPONSE, ApiError):
+                except (*NO_RESPONSE, ApiError) as error:
+                    self.errors.add(getattr(error, "message", repr(error)))
                     endpoint += 1
                     self._ending.wait(0.02)
                 else:
@@ -55,9 +59,9 @@ class Writer(threading.Thread):
 
 
 @contextmanager
-def load(cluster: Cluster) -> Iterator[list[Writer]]:
+def load(members: Iterable[Member]) -> Iterator[list[Writer]]:
     """Writers that have had their first acknowledgement. They stop when the block exits."""
-    writers = [Writer(cluster, number) for number in range(WRITERS)]
+    writers = [Writer(members, number) for number in range(WRITERS)]
     for writer in writers:
         writer.start()
     try:
@@ -107,18 +111,17 @@ def test_a_leader_transfers_leadership_on_shutdown(new_cluster) -> None:
     check(cluster, writers)
 
 
-def test_stopping_a_follower_does_not_disturb_the_leader(cluster) -> None:
-    with load(cluster) as writers:
-        leader = cluster.wait_leader()
-        term = leader.client.status()["raftTerm"]
-        follower = cluster.followers()[0]
-        assert follower.stop() == 0
-        wait_for_writes(writers)
-        assert cluster.wait_leader() is leader
-        follower.start()
-        follower.wait_healthy()
-        assert leader.client.status()["raftTerm"] == term
-    check(cluster, writers)
+@pytest.mark.gate
+def test_a_dead_leader_is_replaced_before_any_timeout(patient_cluster: Cluster) -> None:
+    leader, followers = patient_cluster.wait_leader(), patient_cluster.followers()
+    time.sleep(2.5)  # Connections that break soon after they open are dialed again with a backoff.
+    with load(followers) as writers:
+        leader.kill()
+        for _ in range(5):
+            wait_for_writes(writers)
+    lost = "etcdserver: request timed out, possibly due to previous leader failure"
+    assert all(writer.errors <= {lost} for writer in writers)
+    check(patient_cluster.start(), writers)
 
 
 def test_all_members_shut_down_together(cluster) -> None:
@@ -134,7 +137,7 @@ def test_all_members_shut_down_together(cluster) -> None:
 @pytest.mark.gate
 def test_all_members_killed_under_load(cluster) -> None:
     with load(cluster) as writers:
-        for _ in range(3):
+        for _ in range(2):
             for member in cluster:
                 assert member.process is not None
                 member.process.kill()

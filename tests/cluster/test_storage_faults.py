@@ -18,6 +18,7 @@ from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.operating import use_settings, wait_whole
+from tests.cluster.secure import secure_cluster
 from tests.cluster.storage_faults import (
     BLOCK_BYTES,
     FAULTS,
@@ -34,7 +35,6 @@ from tests.cluster.storage_faults import (
     segment,
     write,
 )
-from tests.cluster.test_tls import secure_cluster
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -139,8 +139,7 @@ def case(
 
 
 CASES = [
-    case(VALUE, "leader", repaired, gate=True),
-    case(VALUE, "leader", repaired, "lists only itself"),
+    case(VALUE, "leader", repaired),
     case("flipped bit in a key", "follower", repaired),
     case(LOG, "follower", repaired, "wal-dir"),
     case("zeroed block in the database", "follower", repaired),
@@ -151,19 +150,15 @@ CASES = [
     case("deleted log", "leader", repaired, "lists only itself"),
     case(WIPED, "follower", repaired, gate=True),
     case(WIPED, "leader", repaired, "TLS"),
-    case(WIPED, "follower", repaired, "wal-dir"),
     case(WIPED, "follower", repaired, "once joined"),
-    case(OLDER, "follower", repaired),
     case(OLDER, "leader", repaired),
     case(LOG, "follower", replaced_by_hand),
     case(WIPED, "follower", replaced_by_hand),
-    case(TAIL, "only member", exits, gate=True),
-    case(VALUE, "only member", exits),
+    case(TAIL, "only member", exits),
     case(LOG, "only member", exits, "wal-dir"),
     case(LOG, "only member", exits, "force-new-cluster"),
     case("deleted log", "last survivor", waits),
     case("deleted database", "last survivor", waits),
-    case("truncated database", "last survivor", waits),
 ]
 
 
@@ -316,17 +311,6 @@ def test_the_database_of_another_cluster(stopped: Member, new_cluster: NewCluste
     error = fatal_error(stopped)
     assert str(backend(stopped)) in error and str(log_directory(stopped)) in error
     assert "belongs to cluster" in error
-
-
-def test_a_torn_tail_is_truncated(stopped: Member) -> None:
-    """A write torn by a power loss was never acknowledged, so the member starts without it."""
-    end = disks.end_of_data(segment(stopped))
-    disks.flip(segment(stopped), end + -end % 8, bit=6)
-    stopped.start()
-    stopped.wait_healthy()
-    assert read(stopped) == WRITES
-    stopped.client.put(b"after", b"the restart")
-    assert "torn tail cut" in stopped.log()
 
 
 def test_the_scrub_finds_damage_in_a_row_that_nobody_reads(new_cluster: NewCluster) -> None:

@@ -14,8 +14,8 @@ from esker.node.api.timeline import Timeline
 from esker.node.maintenance.revision_times import SampleFile
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, ok, run
+from tests.cluster.etcd_programs import running_etcd
 from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.space_stories.story import running_etcd
 
 
 def sampled(member: Member, revision: int) -> Timeline:

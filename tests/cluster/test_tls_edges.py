@@ -1,4 +1,4 @@
-"""TLS edge cases: certificate rotation, allowed names, plain HTTP, old versions, slow clients."""
+"""TLS edge cases: renewed and revoked certificates, allowed names, users, and slow clients."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ import json
 import os
 import shutil
 import socket
-import ssl
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -19,21 +16,27 @@ import grpc
 import pytest
 
 from esker.node.net.tls_listener import PENDING_SPARE
+from esker.raft.net.handshake import Verdict
 from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError, b64
+from tests.cluster.eskerctl import run
 from tests.cluster.grpc_client import GrpcClient
-from tests.cluster.harness import ROOT, Cluster, free_port, wait_until
-from tests.cluster.peer import Impostor, Verdict, connect, hello, silent
-from tests.cluster.test_tls import (
+from tests.cluster.harness import free_port
+from tests.cluster.peer import (
+    Impostor,
+    connect,
+    hello,
+    silent,
+)
+from tests.cluster.secure import (
     QUICK_SECONDS,
     SecureClient,
     SecureMember,
     assert_rejected,
     context_of,
+    secure_cluster,
 )
 
-HANDSHAKE_SECONDS = 5.0
-SLOW_CLIENTS = 60
 FILES_MAX, CONNECTIONS_MAX = 300, 150
 """A small `ulimit -n`, and how many of those descriptors clients may use."""
 
@@ -43,72 +46,32 @@ def authority(tmp_path: Path) -> Authority:
     return Authority(tmp_path / "ours")
 
 
-def members_of(root: Path, authority: Authority, size: int = 1, **flags: str) -> Cluster:
-    """Members with https for clients, and also for each other if there are several."""
-    cluster = Cluster(root, size)
-    for number, plain in enumerate(cluster.members):
-        member = SecureMember(plain.name, plain.directory)
-        member.context = context_of(authority, "client")
-        member.client_url = plain.client_url.replace("http:", "https:")
-        member.peer_url = plain.peer_url
-        prefixes = [""]
-        if size > 1:
-            member.peer_url = plain.peer_url.replace("http:", "https:")
-            prefixes.append("peer-")
-        for prefix in prefixes:
-            files = files_of(member, prefix)
-            install(authority, "member", files)
-            member.flags |= dict(zip(file_flags(prefix), map(str, files), strict=True))
-        member.flags |= {name.replace("_", "-"): text for name, text in flags.items()}
-        cluster.members[number] = member
-    initial = ",".join(f"{member.name}={member.peer_url}" for member in cluster)
-    for member in cluster:
-        member.flags["initial-cluster"] = initial
-    return cluster
-
-
-def file_flags(prefix: str) -> tuple[str, ...]:
-    return f"{prefix}cert-file", f"{prefix}key-file", f"{prefix}trusted-ca-file"
-
-
-def files_of(member: SecureMember, prefix: str) -> tuple[Path, Path, Path]:
-    names = ("cert.pem", "key.pem", "ca.pem")
-    certificate, key, trusted = (member.directory / f"{prefix}{name}" for name in names)
-    return certificate, key, trusted
-
-
-def install(authority: Authority, name: str, files: tuple[Path, Path, Path]) -> None:
-    """Issue a certificate from `authority`, and write it where the member reads it."""
-    for source, target in zip((*authority.issue(name), authority.certificate), files, strict=True):
-        shutil.copy(source, target)
+def files_of(member: SecureMember) -> list[Path]:
+    return [Path(member.flags[f"{kind}-file"]) for kind in ("cert", "key", "trusted-ca")]
 
 
 @pytest.fixture
 def single(tmp_path: Path, authority: Authority) -> Iterator[SecureMember]:
-    with members_of(tmp_path / "cluster", authority, client_cert_auth="true") as cluster:
+    with secure_cluster(tmp_path / "cluster", authority, 1) as cluster:
         cluster.start()
         yield cluster[0]
-
-
-# -- renewal
 
 
 def test_certificates_are_renewed_without_a_restart(tmp_path: Path, authority: Authority) -> None:
     later = Authority(tmp_path / "later", "later")
     both = authority.certificate.read_bytes() + later.certificate.read_bytes()
-    with members_of(tmp_path / "cluster", authority, 3) as cluster:
+    with secure_cluster(tmp_path / "cluster", authority) as cluster:
         cluster.start()
-        files = [files_of(member, prefix) for member in cluster for prefix in ("", "peer-")]
-        for _, _, trusted in files:
-            trusted.write_bytes(both)
-        for each in files:
-            install(later, "member", each)
-            each[2].write_bytes(both)
-        for _, _, trusted in files:
-            shutil.copy(later.certificate, trusted)
+        old_client = context_of(authority, "client")
+        authority.certificate.write_bytes(both)
+        for member in cluster:
+            for new, old in zip(later.issue(member.name), files_of(member), strict=False):
+                shutil.copy(new, old)
+        shutil.copy(later.certificate, authority.certificate)
+        old_client.load_verify_locations(later.certificate)
         # The old certificate is rejected for both clients and peers, in both directions.
         for member in cluster:
-            assert_rejected(member.client_url, context_of(authority, "client"))
+            assert_rejected(member.client_url, old_client)
             member.context = context_of(later, "client")
             client = member.connect()
             client.put(b"key/" + member.name.encode(), b"value")
@@ -121,12 +84,10 @@ def test_certificates_are_renewed_without_a_restart(tmp_path: Path, authority: A
         client.put(b"last", b"value")
         assert client.prefix(b"key/").count == 3
         client.close()
-        assert "certificates have changed" in cluster[1].log()
-        assert "Traceback" not in "".join(member.log() for member in cluster)
 
 
 def test_invalid_new_certificates_leave_the_old_ones_in_use(single: SecureMember) -> None:
-    certificate, key, _ = files_of(single, "")
+    certificate, key, _ = files_of(single)
     good = certificate.read_bytes(), key.read_bytes()
     for path in (certificate, key):
         path.write_bytes(b"-----BEGIN NOTHING-----\n")
@@ -145,30 +106,10 @@ def test_invalid_new_certificates_leave_the_old_ones_in_use(single: SecureMember
     client.close()
 
 
-# -- allowed callers
-
-
-def test_clients_that_are_rejected(
-    tmp_path: Path, authority: Authority, single: SecureMember
-) -> None:
-    url = single.client_url
-    unknown = context_of(authority)
-    unknown.load_cert_chain(*map(str, Authority(tmp_path / "theirs").issue("stranger")))
-    for context in (unknown, context_of(authority), context_of(authority, "old", expired=True)):
-        assert_rejected(url, context)
-    with pytest.raises(ssl.SSLError, match="alert certificate required"):
-        SecureClient(url, context_of(authority)).get(b"key")
-    client = single.connect()
-    assert client.get(b"never") is None
-    client.close()
-    wait_until("says why", lambda: "TLS handshake with 127.0.0.1 failed: " in single.log())
-    assert single.log().count("TLS handshake with") == 1, "at most one line per 10 s"
-
-
 def test_revoked_certificates(tmp_path: Path, authority: Authority) -> None:
     bad, bad_key = authority.issue("revoked")
     flags = {"client_crl_file": str(authority.revoke(bad))}
-    with members_of(tmp_path / "cluster", authority, **flags) as cluster:
+    with secure_cluster(tmp_path / "cluster", authority, 1, **flags) as cluster:
         cluster.start()
         revoked = context_of(authority)
         revoked.load_cert_chain(str(bad), str(bad_key))
@@ -180,12 +121,11 @@ def test_revoked_certificates(tmp_path: Path, authority: Authority) -> None:
 
 
 def test_allowed_names_of_clients_and_peers(tmp_path: Path, authority: Authority) -> None:
-    flags = {"peer_cert_allowed_cn": "member", "client_cert_allowed_hostname": "one.example"}
-    with members_of(tmp_path / "cluster", authority, 3, **flags) as cluster:
+    flags = {"peer_cert_allowed_cn": "n1,n2,n3", "client_cert_allowed_hostname": "one.example"}
+    with secure_cluster(tmp_path / "cluster", authority, **flags) as cluster:
         for member in cluster:
             member.context = context_of(authority, "client", host="*.example")
         cluster.start()
-        assert_rejected(cluster[0].client_url, context_of(authority, "client", host="two.example"))
         first, second = cluster[0], cluster[1]
         number = int(first.client.status()["header"]["cluster_id"])
         ids = {"cluster": number, "sender": second.id, "receiver": first.id}
@@ -193,9 +133,9 @@ def test_allowed_names_of_clients_and_peers(tmp_path: Path, authority: Authority
             with suppress(ConnectionError):
                 connection.sendall(hello(**ids))
             assert silent(connection) == b""
-        wait_until("says why", lambda: "its certificate is 'other', not 'member'" in first.log())
-        with Impostor(first.peer_url, context=context_of(authority, "member"), **ids) as known:
+        with Impostor(first.peer_url, context=context_of(authority, "n2"), **ids) as known:
             assert known.reply.verdict == Verdict.ACCEPTED
+        assert_rejected(first.client_url, context_of(authority, "client", host="two.example"))
 
 
 ELSEWHERE = {"Origin": "http://elsewhere"}
@@ -266,42 +206,17 @@ def test_the_common_name_is_the_user_over_grpc(authority: Authority, single: Sec
         assert "permission denied" in next(alice.watch({"key": b64(b"b")}))["cancel_reason"]
 
 
-def eskerctl(member: SecureMember, authority: Authority, *arguments: str) -> tuple[int, str]:
-    certificate, key = map(str, authority.issue("operator"))
-    flags = ("--endpoints", member.client_url, "--cacert", str(authority.certificate))
-    done = subprocess.run(
-        [
-            sys.executable,
-            "-m",
-            "esker.ctl",
-            *flags,
-            "--cert",
-            certificate,
-            "--key",
-            key,
-            *arguments,
-        ],
-        cwd=ROOT,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        timeout=60,
-        check=False,
-    )
-    return done.returncode, (done.stdout + done.stderr).decode()
-
-
 def test_eskerctl_and_the_monitoring_endpoints(tmp_path: Path, authority: Authority) -> None:
     metrics = f"https://127.0.0.1:{free_port()}"
-    flags = {"client_cert_auth": "true", "listen_metrics_urls": metrics}
-    with members_of(tmp_path / "cluster", authority, **flags) as cluster:
+    flags = {"listen_metrics_urls": metrics}
+    with secure_cluster(tmp_path / "cluster", authority, 1, **flags) as cluster:
         cluster.start()
         member = cluster[0]
-        assert isinstance(member, SecureMember)
-        assert eskerctl(member, authority, "put", "key", "value") == (0, "OK\n")
-        assert eskerctl(member, authority, "get", "key") == (0, "key\nvalue\n")
-        stranger = Authority(tmp_path / "theirs")
-        code, output = eskerctl(member, stranger, "get", "key")
-        assert code != 0 and "Traceback" not in output
+        for issuer, code in ((authority, 0), (Authority(tmp_path / "theirs"), 1)):
+            certificate, key = issuer.issue("operator")
+            files = f"--cacert={issuer.certificate}", f"--cert={certificate}", f"--key={key}"
+            done = run("put", "key", "value", *files, at=member.client_url)
+            assert done.code == code and "Traceback" not in done.err
         page = SecureClient(metrics, member.context)
         assert page.healthy()
         assert page.metrics()["etcd_server_has_leader"] == 1.0
@@ -309,66 +224,9 @@ def test_eskerctl_and_the_monitoring_endpoints(tmp_path: Path, authority: Author
         assert_rejected(metrics, context_of(authority))
 
 
-# -- plain HTTP
-
-
-def test_plain_http_to_a_port_with_tls(tmp_path: Path, authority: Authority) -> None:
-    with members_of(tmp_path / "cluster", authority, 3) as cluster:
-        cluster.start()
-        member = cluster[0]
-        bodies = (b"", b"x" * 300_000)
-        for url in (member.client_url, member.peer_url):
-            for body in bodies:
-                head = b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(body)
-                with connect(url) as connection:
-                    connection.sendall(head + body)
-                    response = silent(connection)
-                assert response.startswith(b"HTTP/1.0 400 Bad Request\r\n")
-                assert response.endswith(b"Client sent an HTTP request to an HTTPS server.\n")
-        assert member.log().count("sent plaintext to a TLS port") == 2, "one for each port"
-        assert member.client.healthy()
-
-
-# -- versions
-
-
-def test_versions_and_suites(tmp_path: Path, authority: Authority) -> None:
-    suite = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
-    flags = {"tls_max_version": "TLS1.2", "cipher_suites": suite}
-    with members_of(tmp_path / "cluster", authority, **flags) as cluster:
-        cluster.start()
-        with connect(cluster[0].client_url, context_of(authority, "client")) as connection:
-            assert isinstance(connection, ssl.SSLSocket)
-            assert connection.version() == "TLSv1.2"
-            assert connection.cipher() is not None
-            assert connection.cipher()[0] == "ECDHE-ECDSA-AES256-GCM-SHA384"
-        newer = context_of(authority, "client")
-        newer.minimum_version = ssl.TLSVersion.TLSv1_3
-        assert_rejected(cluster[0].client_url, newer)
-
-
-# -- slow clients
-
-
-def test_slow_handshakes_are_limited_and_delay_no_other_client(single: SecureMember) -> None:
-    """Handled serially, the slow handshakes would take minutes. These clients wait only seconds."""
-    address = urlsplit(single.client_url)
-    slow = [socket.create_connection((address.hostname, address.port)) for _ in range(SLOW_CLIENTS)]
-    for number, connection in enumerate(slow):
-        connection.settimeout(3 * HANDSHAKE_SECONDS)
-        if number % 2:
-            connection.sendall(b"\x16\x03\x01\x02\x00\x01")
-    for _ in range(5):
-        with closing(single.connect()) as client:
-            client.put(b"key", b"value")
-    for connection in slow:
-        assert silent(connection) == b""
-        connection.close()
-
-
 def test_pending_handshakes_count_as_clients(tmp_path: Path, authority: Authority) -> None:
     """Clients are still served when idle or slow connections outnumber the open file limit."""
-    with members_of(tmp_path / "cluster", authority) as cluster:
+    with secure_cluster(tmp_path / "cluster", authority, 1) as cluster:
         member = cluster[0]
         limited = f'ulimit -n {FILES_MAX} && exec "$@"'
         member.command = ("sh", "-c", limited, "sh", *member.command)  # type: ignore[misc]

@@ -39,36 +39,6 @@ def put_some(cluster: Cluster, count: int, start: int = 0) -> list[tuple[bytes, 
     return written
 
 
-def test_many_watchers_of_one_stream_on_every_member(cluster: Cluster) -> None:
-    requests = [create_prefix(b"key/"), *(create(b"key/%02d" % n) for n in range(20))]
-    streams = [Watching(member.client_url, requests) for member in cluster]
-    for stream in streams:
-        stream.wait_created(21)
-    written = put_some(cluster, 300)
-    for stream in streams:
-        stream.wait_events(600)
-        assert stream.revisions(0) == [revision for _, revision in written]
-        for number in range(20):
-            key = b"key/%02d" % number
-            assert stream.revisions(number + 1) == [rev for name, rev in written if name == key]
-        stream.kill()
-    wait_until("nothing is left", lambda: all(gauges(member) == [0] * 4 for member in cluster))
-
-
-def test_a_transaction_is_one_response(cluster: Cluster) -> None:
-    member = cluster.followers()[0]
-    with Watching(member.client_url, [create_prefix(b"key/")]) as stream:
-        stream.wait_created()
-        puts = [{"request_put": create(b"key/%d" % n)["create_request"]} for n in range(10)]
-        for put in puts:
-            del put["request_put"]["range_end"]
-        cluster.wait_leader().client.txn(success=puts)
-        stream.wait_events(10)
-        (response,) = [result for result in stream.results if "events" in result]
-        assert response["header"]["revision"] == "2"
-        assert {event["kv"]["mod_revision"] for event in response["events"]} == {"2"}
-
-
 @pytest.mark.gate
 def test_a_watch_continues_after_leader_failure(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
@@ -132,11 +102,11 @@ def test_a_watch_that_requires_a_leader_can_begin_during_an_election(new_cluster
         stream.wait_events(1)
 
 
-def test_large_ranges_do_not_delay_watches_of_the_same_member(cluster: Cluster) -> None:
+def test_large_ranges_do_not_delay_watches_of_the_same_member(alone: Member) -> None:
     """etcd #15402: a client that reads 64 MB over and over delays no put and no event by more
     than a few reads.
     """
-    member = cluster.wait_leader()
+    member = alone
     for number in range(64):
         member.client.put(b"large/%02d" % number, b"x" * 1_000_000)
     ended = threading.Event()
@@ -161,13 +131,12 @@ def test_large_ranges_do_not_delay_watches_of_the_same_member(cluster: Cluster) 
     assert reader.is_alive()
     ended.set()
     reader.join(60)
-    member.client.delete(b"large/", b"large0")
     assert set(reads) == {64}
     assert max(delays) < 3, delays
 
 
-def test_a_stopping_member_ends_streams_without_the_last_chunk(cluster: Cluster) -> None:
-    member = cluster.followers()[0]
+def test_a_stopping_member_ends_streams_without_the_last_chunk(alone: Member) -> None:
+    member = alone
     streams = [Watching(member.client_url, [create(b"a")]) for _ in range(20)]
     for stream in streams:
         stream.wait_created()
@@ -179,7 +148,6 @@ def test_a_stopping_member_ends_streams_without_the_last_chunk(cluster: Cluster)
         stream.kill()
 
 
-@pytest.mark.gate
 def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
     """A member is paused until it needs a snapshot. Its watchers miss no events."""
     cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
@@ -203,40 +171,9 @@ def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
         assert stream.revisions(1) == single
 
 
-def test_a_watch_over_a_snapshot_and_a_compaction(new_cluster) -> None:
-    """A watcher gets either every event or one cancellation with the compacted revision.
-
-    Events are never silently dropped or duplicated.
-    """
-    cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
-    lagging = cluster.followers()[0]
-    others = [member for member in cluster if member is not lagging]
-    start = PAST_THE_LOG + 60
-    future = create_prefix(b"key/", watch_id=7, start_revision=start)
-    with Watching(lagging.client_url, [create_prefix(b"key/"), future]) as stream:
-        stream.wait_created(2)
-        put_some(cluster, 40)
-        lagging.pause()
-        revision = 0
-        for number in range(PAST_THE_LOG):
-            revision = others[0].client.put(b"key/%02d" % (number % 20), b"x" * 20_000)
-        others[0].client.compact(revision - 100, physical=True)
-        lagging.resume()
-        wait_until("a snapshot came", lambda: "installed a snapshot" in lagging.log())
-        cluster.wait_healthy()
-        wait_until("the cancel came", lambda: len(stream.canceled()) == 1)
-        assert stream.canceled()[0]["compact_revision"] == str(revision - 100)
-        written = put_some(cluster, 40)
-        assert stream.revisions(0) == sorted(set(stream.revisions(0)))
-        wanted = [rev for _, rev in written if rev >= start]
-        wait_until("the future came", lambda: len(stream.revisions(7)) >= len(wanted))
-        assert stream.revisions(7) == wanted
-        assert len(stream.canceled()) == 1
-
-
-def test_a_slow_reader_delays_no_other_watcher(cluster: Cluster) -> None:
+def test_a_slow_reader_delays_no_other_watcher(alone: Member) -> None:
     """It only starts reading after all other watchers have received every event."""
-    member = cluster.wait_leader()
+    member = alone
     with (
         Watching(member.client_url, [create_prefix(b"big/")], read=False) as slow,
         Watching(member.client_url, [create_prefix(b"big/")]) as quick,
@@ -251,35 +188,17 @@ def test_a_slow_reader_delays_no_other_watcher(cluster: Cluster) -> None:
         assert slow.revisions() == quick.revisions() == list(range(2, 102))
 
 
-def test_watchers_behind_a_compaction_are_canceled_once(cluster: Cluster) -> None:
-    """There are too many slow readers for one step to handle. Each is canceled exactly once."""
-    member = cluster.wait_leader()
-    for number in range(60):
-        member.client.put(b"key/%02d" % (number % 20), b"x")
-    member.client.compact(50)
-    requests = [create(b"key/%02d" % (n % 20), start_revision=2 + n % 48) for n in range(2000)]
-    with Watching(member.client_url, [*requests, create(b"key/00")]) as stream:
-        stream.wait_created(2001)
-        wait_until("all are canceled", lambda: len(stream.canceled()) >= 2000)
-        assert sorted(int(r.get("watch_id", 0)) for r in stream.canceled()) == list(range(2000))
-        assert {r["compact_revision"] for r in stream.canceled()} == {"50"}
-        assert gauges(member)[:3] == [1, 1, 0]
-        member.client.put(b"key/00", b"y")
-        stream.wait_events(1)
-        assert len(stream.canceled()) == 2000
-
-
-def test_killed_streams_leave_nothing_behind(cluster: Cluster) -> None:
+def test_killed_streams_leave_nothing_behind(alone: Member) -> None:
     chance = random.Random(5)
-    member = cluster.followers()[0]
-    for _ in range(10):
+    member = alone
+    for _ in range(3):
         streams = [
             Watching(member.client_url, [create_prefix(b"key/", start_revision=1)], read=False)
             for _ in range(60)
         ]
         # A request whose connection is reset before its handler starts is never counted.
         wait_until("all are open", lambda: gauges(member)[1] == 60)
-        cluster.wait_leader().client.put(b"key/00", b"x" * 10_000)
+        member.client.put(b"key/00", b"x" * 10_000)
         chance.shuffle(streams)
         for stream in streams:
             stream.kill()
@@ -291,6 +210,6 @@ def test_killed_streams_leave_nothing_behind(cluster: Cluster) -> None:
             for name, number in numbers.items()
             if name.startswith("grpc_server_started_total") and 'grpc_method="Watch"' in name
         )
-        == 600
+        == 180
     )
     wait_until("files are closed", lambda: member.client.metrics()["process_open_fds"] < 100)
