@@ -8,7 +8,7 @@ INSTALL := $(BIN)/python -m pip install --quiet --constraint constraints.txt --e
 SEEDS ?= 300
 MINUTES ?= 15
 
-.PHONY: help demo run check format test system compat deploy kubeadm compiled explore mutants coverage sim chaos soak bench site \
+.PHONY: help demo run check format test test-all system compat deploy kubeadm compiled explore mutants coverage sim chaos soak bench site \
 	dist eskerctl docker constraints clean
 
 help:
@@ -25,7 +25,7 @@ demo: $(READY) ## start three members, write through one, read from another, and
 run: $(READY) ## run three members until Ctrl-C, with their data in data/
 	$(BIN)/esker local
 
-check: $(READY) ## format, lint, imports, types and the fast tests (about four minutes)
+check: $(READY) ## format, lint, imports, types and the fast tests
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/deno fmt --check
@@ -39,8 +39,11 @@ format: $(READY) ## format the code and apply the linter's automatic fixes
 	$(BIN)/ruff format .
 	$(BIN)/deno fmt
 
-test: ## the gate: `check`, the docs build, fixed seeds and the README's promises (10 minutes)
+test: ## the gate: `check`, the docs build, fixed seeds and the README's promises
 	.ci/run
+
+test-all: $(READY) test ## the gate, and then `system`, `compat` and `deploy` on the compiled build
+	VENV=$(VENV) SEEDS=20 FUZZ_RUNS=0 .ci/compiled system compat deploy
 
 system: $(READY) ## esker on real processes, with faults and hostile clients
 	VENV=$(VENV) .ci/tier system
@@ -48,15 +51,18 @@ system: $(READY) ## esker on real processes, with faults and hostile clients
 compat: $(READY) ## etcd, its tools and clients, Kubernetes, Patroni and upgrades
 	VENV=$(VENV) .ci/tier compat
 
-deploy: $(READY) ## the console, Docker, Helm, systemd, packages and the commands in the docs
+deploy: $(READY) ## the console, the packages, the chart and the commands in the docs
 	VENV=$(VENV) .ci/tier deploy
+
+docker: $(READY) ## the image, the compose file, the chart's pods and the systemd units
+	VENV=$(VENV) .ci/tier docker
 
 kubeadm: $(READY) ## the image and the chart in a kubeadm cluster, with failed writes and pauses
 	VENV=$(VENV) WORKERS=0 .ci/tier kubeadm
 
-compiled: $(READY) ## the compiled build: equal simulation traces, fuzzers, real processes
+compiled: $(READY) ## the compiled build: 550 equal simulation traces, the fuzzers and the gate's tier
 	$(INSTALL) '.[fuzz]'
-	VENV=$(VENV) .ci/compiled
+	VENV=$(VENV) .ci/compiled gate
 
 explore: $(READY) ## simulation, Hypothesis, chaos and fuzzing on fresh seeds (MINUTES=15)
 	$(INSTALL) '.[fuzz]'
@@ -93,9 +99,6 @@ dist: $(READY) ## build the wheel and the sdist in build/dist, and check their m
 
 eskerctl: $(READY) ## build build/eskerctl, a single executable that needs no Python
 	$(BIN)/pyinstaller --log-level WARN --distpath build --workpath build/pyinstaller eskerctl.spec
-
-docker: ## build the image and test the compose file, including faults
-	tests/docker/run.sh
 
 constraints: ## pin the latest versions in constraints.txt; use the oldest supported Python
 	$(PYTHON) -m venv --clear build/constraints

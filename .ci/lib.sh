@@ -1,4 +1,4 @@
-# Shared by .ci/run and .ci/tier. The caller sets BIN to the bin/ directory
+# Shared by the scripts in this folder. The caller sets BIN to the bin/ directory
 # of a virtual environment and SCRATCH to a temporary directory.
 # shellcheck shell=bash
 
@@ -57,9 +57,20 @@ enter_copy() {
 # CPU-bound tests: one worker per core.
 run_pytest() { "$BIN/python" -m pytest -q -p no:cacheprovider "$@"; }
 
-# Tests with real processes spend much of their time waiting, so they get three workers (WORKERS
+# Tests with real processes spend much of their time waiting, so they get four workers (WORKERS
 # overrides that). Nothing is retried: a consensus bug shows as a test that fails now and then.
-run_pytest_with_processes() { run_pytest -n "${WORKERS:-3}" --durations=15 "$@"; }
+run_pytest_with_processes() { run_pytest -n "${WORKERS:-4}" --durations=15 "$@"; }
+
+# run_tiers TIER... [-- PYTEST_ARGUMENT...]: a skip is a failure unless its reason matches ALLOW_SKIP
+# or asks for ETCD_BIN.
+run_tiers() {
+    local options=(--fail-on-skip --allow-skip "ETCD_BIN${ALLOW_SKIP:+|$ALLOW_SKIP}")
+    while [ $# -gt 0 ] && [ "$1" != -- ]; do
+        options+=(--tier "$1")
+        shift
+    done
+    run_pytest_with_processes "${options[@]}" "${@:2}"
+}
 
 # -- Tools. Debian packages are installed only when running as root on Debian or a derivative, and
 # conda-forge's only if micromamba is available. The tests that need a missing one are skipped.
@@ -141,11 +152,14 @@ install_compat_tools() {
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_postgresql
 }
 
-# debootstrap builds the containers' base image.
 install_deploy_tools() {
     install_compiler && install_etcd && install_kube_apiserver && conda helm kubernetes-helm &&
-        debian debootstrap debootstrap && debian chromedriver chromium chromium-driver &&
-        debian systemd-analyze systemd
+        debian chromedriver chromium chromium-driver && debian systemd-analyze systemd
+}
+
+# debootstrap builds the containers' base image.
+install_docker_tools() {
+    install_compiler && install_etcd && conda helm kubernetes-helm && debian debootstrap debootstrap
 }
 
 # kubeadm comes with the API server.

@@ -17,11 +17,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 TESTS = Path(__file__).parent
-TIERS = ("gate", "system", "compat", "deploy", "kubeadm")
+TIERS = ("gate", "system", "compat", "deploy", "docker", "kubeadm")
 FOLDER_TIERS = {
     TESTS / "cluster": "system",
-    TESTS / "kubeadm": "kubeadm",
-    **{TESTS / name: "deploy" for name in ("browser", "docker", "docs", "helm", "package")},
+    **{TESTS / name: name for name in ("docker", "kubeadm")},
+    **{TESTS / name: "deploy" for name in ("browser", "docs", "helm", "package")},
 }
 """Folders without fast tests, and the default tier of their tests."""
 
@@ -43,7 +43,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "fixed"))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=TIERS, help="run only the slow tests of this tier")
+    parser.addoption("--tier", choices=TIERS, action="append", help="run only these tiers")
     parser.addoption("--fail-on-skip", action="store_true", help="report skipped tests as failed")
     parser.addoption("--allow-skip", metavar="REGEX", help="skip reasons that do not count")
 
@@ -72,9 +72,9 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if tier := config.option.tier:
-        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) != tier])
-        items[:] = [item for item in items if tier_of(item) == tier]
+    if tiers := config.option.tier:
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in tiers])
+        items[:] = [item for item in items if tier_of(item) in tiers]
 
 
 @pytest.hookimpl(wrapper=True)

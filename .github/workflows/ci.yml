@@ -62,8 +62,8 @@ jobs:
         # Fresh seeds fail for bugs that a change has not caused, so they stay out of pull requests.
         tier: >-
           ${{ fromJSON(github.event_name == 'pull_request'
-          && '["system", "compat", "deploy", "compiled"]'
-          || '["system", "compat", "deploy", "compiled", "explore", "mutants"]') }}
+          && '["test-all"]'
+          || '["test-all", "docker", "compiled", "explore", "mutants"]') }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -87,7 +87,7 @@ jobs:
           echo "ETCD_BIN=$PWD/$name" >>"$GITHUB_ENV"
       - run: sudo env "PATH=$PATH" "ETCD_BIN=$ETCD_BIN" make ${{ matrix.tier }}
       - name: Check the responses that were recorded for machines without etcd 3.7
-        if: matrix.tier == 'compat'
+        if: matrix.tier == 'test-all'
         run: >-
           sudo env -u ETCD_BIN "PATH=$PATH" .ci/tier compat
           -k 'test_etcdctl or go_client or python_clients or random_requests'

@@ -1,4 +1,4 @@
-"""The image and the compose file. `run.sh` does the work, and `make docker` runs it directly."""
+"""The image and the compose file. `run.sh` does the work, and can be run directly."""
 
 from __future__ import annotations
 

@@ -22,7 +22,12 @@ from tests.cluster.client import Client
 from tests.cluster.harness import ROOT, wait_until
 from tests.helm.chart import needs_helm, output, render
 
-pytestmark = [needs_helm, pytest.mark.timeout(1500), pytest.mark.xdist_group("pods")]
+pytestmark = [
+    pytest.mark.docker,
+    needs_helm,
+    pytest.mark.timeout(1500),
+    pytest.mark.xdist_group("pods"),
+]
 
 PREFIX = f"esker-test-pods-{os.getpid()}"
 NAMES = ("esker-0", "esker-1", "esker-2")

@@ -122,6 +122,7 @@ def check_backup(run: Run) -> None:
     run("rm -r /etc/systemd/system/esker-backup.* /var/lib/esker-backup /var/lib/private/esker-*")
 
 
+@pytest.mark.docker
 @pytest.mark.timeout(900)
 def test_commands_of_the_page(machine: Run) -> None:
     # This machine has none of the addresses in the file. The command only notices because the

@@ -79,7 +79,6 @@ def test_expired_lease_deletes_its_keys(cluster: Cluster) -> None:
     assert keys(member) == 0
 
 
-@pytest.mark.gate
 def test_data_survives_a_restart(cluster: Cluster) -> None:
     cluster.clear()
     call(cluster[0], rpcs.PUT, op.put("key", ""))

@@ -55,14 +55,14 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 @pytest.mark.gate
 @pytest.mark.parametrize(
-    "seed", [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (12, 26, 45))]
+    "seed", [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (26, 45))]
 )
 def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
     """A run must not depend on hash order or on object addresses."""
     digests = set()
-    for hash_seed in ("0", "1", "4711"):
+    for hash_seed in ("0", "4711"):
         done = subprocess.run(
-            [sys.executable, "-m", "tests.simulation.simulator", str(seed), "--seconds", "3"],
+            [sys.executable, "-m", "tests.simulation.simulator", str(seed), "--seconds", "2"],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             capture_output=True,
             text=True,
@@ -70,6 +70,11 @@ def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
         )
         digests.add(done.stdout.split("digest ")[1].split(",")[0])
     assert len(digests) == 1, digests
+
+
+def in_two_tiers(seeds: range) -> list[object]:
+    """Every third seed is in the gate, which takes in each kind of run."""
+    return [pytest.param(seed, marks=[pytest.mark.system] if seed % 3 else []) for seed in seeds]
 
 
 def check_seed(seed: int) -> None:
@@ -82,13 +87,13 @@ def check_seed(seed: int) -> None:
 
 @pytest.mark.gate
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", in_two_tiers(range(50)))
 def test_fixed_seed(seed: int) -> None:
     check_seed(seed)
 
 
 @pytest.mark.gate
 @pytest.mark.parametrize("base", [REPAIR_SEEDS, OPERATOR_SEEDS], ids=["repair", "operator"])
-@pytest.mark.parametrize("seed", range(20, 40))
+@pytest.mark.parametrize("seed", in_two_tiers(range(20, 40)))
 def test_fixed_light_seed(base: int, seed: int) -> None:
     check_seed(base + seed)

@@ -14,7 +14,7 @@ from tests import explore
 from tests.cluster.harness import Cluster, wait_until
 from tests.tidy.source import ROOT
 
-pytestmark = pytest.mark.gate
+pytestmark = pytest.mark.system
 
 FAILS_ONCE = """
 from pathlib import Path
