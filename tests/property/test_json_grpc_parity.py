@@ -53,7 +53,7 @@ from tests.protobuf_messages import google
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
-from tests.unit.node.server.test_streams import until
+from tests.unit.waiting import until
 
 WAITING_SECONDS = 0.3
 """The simulated time after which a lock or election call counts as blocked."""

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
 from esker.node.lease.renewal import Renewed
-from tests.unit.node.lease_fixture import FakeServer, turns
+from tests.unit.node.lease_fixture import FakeServer
+from tests.unit.waiting import turns
 
 TTL, LONG_TTL = 2, 15
 IDS = (7, 8)

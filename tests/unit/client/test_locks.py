@@ -10,7 +10,7 @@ import pytest
 from esker.client import Client, Unavailable, connect, leases
 from esker.client import messages as m
 from tests.unit.client.stub_server import HANG, Abort, StubServer
-from tests.unit.client.test_retry import until
+from tests.unit.waiting import until
 
 
 async def test_a_cancellation_does_not_cancel_the_revocation(

@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
 from contextlib import closing
 from typing import Any
 
@@ -22,6 +21,7 @@ from esker.client.errors import error_of
 from esker.node.api import errors as member_errors
 from esker.node.api.status import STATUSES
 from tests.unit.client.stub_server import HANG, TOKENS, Abort, StubServer
+from tests.unit.waiting import until
 
 CLOSED_PORT = "127.0.0.1:1"
 NO_LEADER = Abort(14, "etcdserver: no leader")
@@ -35,11 +35,6 @@ AMBIGUOUS = [
     Abort(2, "context deadline exceeded"),
     Abort(1, "etcdserver: request canceled"),
 ]
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.005)
 
 
 @pytest.mark.parametrize("failure", HARMLESS)

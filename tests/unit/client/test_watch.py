@@ -22,7 +22,8 @@ from esker.client import (
 )
 from esker.node.api.messages import EmptyMessage, WatchRequest, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
-from tests.unit.client.test_retry import NO_LEADER, until
+from tests.unit.client.test_retry import NO_LEADER
+from tests.unit.waiting import until
 
 BROKEN = Abort(14, "etcdserver: server stopped")
 

@@ -4,7 +4,6 @@ proposals are applied, and which member leads.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -113,8 +112,3 @@ class FakeServer:
         for _ in range(round(seconds / step)):
             self.now += step
             self.leases.clock.beat()
-
-
-async def turns(count: int = 8) -> None:
-    for _ in range(count):
-        await asyncio.sleep(0)

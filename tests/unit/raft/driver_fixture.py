@@ -21,12 +21,6 @@ NEVER = 3600.0
 """Seconds per tick."""
 
 
-async def eventually(condition: Callable[[], object]) -> None:
-    """Let the loop run until `condition` is true, or the time limit of the test ends it."""
-    while not condition():  # noqa: ASYNC110
-        await asyncio.sleep(0.001)
-
-
 async def reject_call(sender: int, kind: int, body: bytes) -> bytes:
     raise CallFailed("this member serves no calls")
 

@@ -22,6 +22,7 @@ from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import CallFailed
+from tests.unit.waiting import eventually
 
 CLUSTER = 0xC
 CHALLENGE = bytes(range(16))
@@ -90,27 +91,21 @@ class Recorder:
         self.round_trips: list[tuple[int, float]] = []
         self.no_room = False
         self.disk_full = False
-        self.changed = asyncio.Event()
 
     def receive(self, message: Message) -> None:
         self.messages.append(message)
-        self.changed.set()
 
     def unreachable(self, member: int) -> None:
         self.lost.append(member)
-        self.changed.set()
 
     def connected(self, member: int) -> None:
         self.reached.append(member)
-        self.changed.set()
 
     def gone(self, member: int) -> None:
         self.dead.append(member)
-        self.changed.set()
 
     def snapshot_sent(self, member: int, ok: bool) -> None:
         self.results.append((member, ok))
-        self.changed.set()
 
     def begin_snapshot(self, message: Message, size: int) -> Sink:
         if self.no_room:
@@ -129,19 +124,12 @@ class Recorder:
 
     def fail(self, error: BaseException) -> None:
         self.errors.append(error)
-        self.changed.set()
 
     def observe(self, member: int, seconds: float) -> None:
         self.round_trips.append((member, seconds))
-        self.changed.set()
 
     async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(20):
-            self._check()
-            while not condition():
-                self.changed.clear()
-                await self.changed.wait()
-                self._check()
+        await eventually(lambda: self._check() or condition())
 
 
 class Roster:
@@ -294,13 +282,6 @@ async def ends(reader: asyncio.StreamReader) -> bytes:
             return await reader.read()
         except ConnectionResetError:
             return b""
-
-
-async def eventually(condition: Callable[[], object]) -> None:
-    """For conditions that no recorder sees change."""
-    async with asyncio.timeout(20):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 def snapshot_message(to: int = 2) -> Message:

@@ -18,6 +18,7 @@ from esker.node.runtime.callbacks import wait_until_true
 from esker.node.runtime.memory import Account
 from tests.cluster.client import b64
 from tests.unit.node.lone_member import LoneMember
+from tests.unit.waiting import eventually
 
 Lines = Callable[[str], list[dict[str, Any]]]
 SECRET = "hunter2"
@@ -66,8 +67,7 @@ async def slow_put(member: LoneMember, clock: Clock, seconds: float, body: Any =
     """Make a put that Raft takes `seconds` to commit."""
     member.driver.applies = False
     call = asyncio.create_task(member.ask("/kv/put", body))
-    while not member.parts.replica.proposals:  # noqa: ASYNC110
-        await asyncio.sleep(0)
+    await eventually(lambda: member.parts.replica.proposals)
     clock.now += seconds
     member.driver.applies = True
     member.driver.apply()

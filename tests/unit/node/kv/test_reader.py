@@ -4,7 +4,6 @@ compactions and errors come between the slices.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from esker.mvcc.errors import BackendFailed, Compacted
 from esker.node.api.messages import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from esker.node.runtime.callbacks import Cancel
 from tests.unit.node.lone_member import LoneMember
+from tests.unit.waiting import turns
 
 KEYS = 2000
 EVERYTHING = RangeRequest(b"\0", b"\0", serializable=True)
@@ -40,8 +40,7 @@ class Caller:
         return give_up
 
     async def response(self) -> Any:
-        for _ in range(100):
-            await asyncio.sleep(0)
+        await turns(100)
         [result] = self.results
         return result
 

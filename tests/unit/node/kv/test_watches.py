@@ -18,6 +18,7 @@ from esker.node.kv.watches import Watches
 from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.watch_fixture import WatchBench
+from tests.unit.waiting import turns, until
 
 
 class Counter:
@@ -84,8 +85,7 @@ async def test_no_history_is_read_while_a_snapshot_replaces_the_store() -> None:
     replica.installing = True
     async with running(replica.store, replica=replica) as watches:
         first = asyncio.ensure_future(watches.internal.first(WatchOptions(b"a", start_rev=1)))
-        for _ in range(5):
-            await asyncio.sleep(0)
+        await turns(5)
         assert not first.done()
         assert watches.store.behind
         replica.installing = False
@@ -126,7 +126,4 @@ async def test_idle_watchers_are_notified_of_progress(monkeypatch: pytest.Monkey
         counters = [Counter(watches) for _ in range(5)]
         for counter in counters:
             counter.subscription.stream.watch(WatchOptions(b"b", progress_notify=True))
-        async with asyncio.timeout(5):
-            while min(counter.taken for counter in counters) < 5:  # noqa: ASYNC110 (a count)
-                await asyncio.sleep(0.001)
-        assert all(counter.taken >= 5 for counter in counters)
+        await until(lambda: all(counter.taken >= 5 for counter in counters))

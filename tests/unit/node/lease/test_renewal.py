@@ -20,7 +20,8 @@ from esker.node.lease.renewal import (
 )
 from esker.node.net.peer_rpc import PeerMethod
 from esker.raft.net.transport import CallFailed, PeerUnavailable
-from tests.unit.node.lease_fixture import OTHER, OWN, FakeServer, turns
+from tests.unit.node.lease_fixture import OTHER, OWN, FakeServer
+from tests.unit.waiting import turns
 
 
 @pytest.fixture

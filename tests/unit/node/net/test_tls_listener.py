@@ -23,11 +23,11 @@ from tests.unit.raft.transport_fixture import (
     Member,
     Source,
     ends,
-    eventually,
     message,
     open_raw,
     snapshot_message,
 )
+from tests.unit.waiting import eventually
 
 try:
     import uvloop

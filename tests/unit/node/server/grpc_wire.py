@@ -17,6 +17,7 @@ from tests.grpc_client import split_frames
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
+from tests.unit.waiting import turns
 
 ACK = END_STREAM = 1
 END_HEADERS = 4
@@ -154,8 +155,7 @@ class Wire:
 
     async def read(self) -> list[Frame]:
         """Let the member work, and return the frames that it has written."""
-        for _ in range(ITERATIONS):
-            await asyncio.sleep(0)
+        await turns(ITERATIONS)
         return self.frames()
 
     async def headers(self) -> list[dict[str, str]]:

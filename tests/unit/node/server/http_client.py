@@ -4,21 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 from esker.node.api.messages import PutRequest
 from tests.unit.node.lone_member import TERM, LoneMember
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(5):
-        while not condition():  # noqa: ASYNC110 (many kinds of conditions)
-            await asyncio.sleep(0.001)
-
-
-async def soon(work: Awaitable[Any]) -> Any:
-    return await asyncio.wait_for(work, 5)
 
 
 class Response:

@@ -20,7 +20,7 @@ from tests.unit.node.server.grpc_wire import (
     data,
     settings,
 )
-from tests.unit.node.server.http_client import until
+from tests.unit.waiting import until
 
 KEEP_ALIVE_PATH = "etcdserverpb.Lease/LeaseKeepAlive"
 SNAPSHOT_PATH = "etcdserverpb.Maintenance/Snapshot"

@@ -11,7 +11,7 @@ from esker.node.api.errors import LeaderChanged, RequestTimedOut
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, Member
 from esker.node.server.health import Health
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.node.server.http_client import until
+from tests.unit.waiting import until
 
 NOSPACE = AlarmRequest(AlarmAction.ACTIVATE, MEMBER, AlarmType.NOSPACE)
 CORRUPT = AlarmRequest(AlarmAction.ACTIVATE, 6, AlarmType.CORRUPT)

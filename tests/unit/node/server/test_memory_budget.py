@@ -30,6 +30,7 @@ from tests.unit.node.server.grpc_wire import (
     settings,
     window,
 )
+from tests.unit.waiting import eventually
 
 MIB = 1 << 20
 LIMIT = 8 * MIB
@@ -210,9 +211,9 @@ async def test_renewals_cannot_queue_beyond_the_budget(monkeypatch: pytest.Monke
     wire = Wire(member)
     renewals = prefixed(m.LeaseKeepAliveRequest(1)) * 6000
     wire.send(begin(1, "etcdserverpb.Lease/LeaseKeepAlive"), *in_frames(1, renewals))
-    await until(lambda: wire.transport.closed)
+    await eventually(lambda: wire.transport.closed)
     wire.protocol.connection_lost(None)
-    await until(lambda: member.parts.budget.used == 0)
+    await eventually(lambda: member.parts.budget.used == 0)
 
 
 async def test_a_canceled_proposal_stays_charged_until_it_is_applied() -> None:
@@ -252,13 +253,6 @@ async def member(no_collector: None) -> AsyncIterator[LoneMember]:
 EVERYTHING = {"key": b64(b"k"), "range_end": b64(b"l")}
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    """Check in every loop iteration, so as not to miss a read that is halfway."""
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 (there is no event to wait for)
-            await asyncio.sleep(0)
-
-
 def ask_and_read_nothing(member: LoneMember) -> socket.socket:
     connection = socket.socket()
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -271,9 +265,9 @@ def ask_and_read_nothing(member: LoneMember) -> socket.socket:
 async def test_a_client_that_leaves_takes_no_memory(member: LoneMember, when: str) -> None:
     budget = member.parts.budget
     connection = ask_and_read_nothing(member)
-    await until(lambda: budget.data > (MIB if when == "reading" else 19_000_000))
+    await eventually(lambda: budget.data > (MIB if when == "reading" else 19_000_000))
     connection.close()
-    await until(lambda: budget.data == 0)
+    await eventually(lambda: budget.data == 0)
 
 
 async def test_a_failed_range_takes_no_memory(member: LoneMember) -> None:
@@ -284,10 +278,10 @@ async def test_a_failed_range_takes_no_memory(member: LoneMember) -> None:
     async def read_during(meanwhile: Callable[[], Any]) -> tuple[int, Any]:
         request = {**EVERYTHING, "revision": parts.replica.store.current_rev}
         reading = asyncio.create_task(member.ask("/kv/range", request))
-        await until(lambda: budget.data > MIB)
+        await eventually(lambda: budget.data > MIB)
         meanwhile()
         response: tuple[int, Any] = await reading
-        await until(lambda: budget.data == 0)
+        await eventually(lambda: budget.data == 0)
         return response
 
     def compact() -> None:
@@ -320,7 +314,7 @@ async def test_large_request_bodies_wait_and_all_succeed(member: LoneMember) -> 
     put = {"key": b64(b"a"), "value": b64(bytes(MIB))}
     results = await asyncio.gather(*(member.ask("/kv/put", put) for _ in range(20)))
     assert [status for status, _ in results] == [200] * 20
-    await until(lambda: member.parts.budget.data == 0)
+    await eventually(lambda: member.parts.budget.data == 0)
 
 
 @pytest.mark.parametrize("large", ["values", "keys"])
@@ -332,6 +326,6 @@ async def test_an_unread_response_is_charged_in_full(member: LoneMember, large: 
         await member.change(PutRequest(key, data) if large == "values" else PutRequest(key + data))
     counters = member.client_port.counters
     with ask_and_read_nothing(member):
-        await until(lambda: counters.sent_bytes)
+        await eventually(lambda: counters.sent_bytes)
         assert counters.sent_bytes < 2 * MIB
         assert member.parts.budget.data > 13_000_000

@@ -31,7 +31,8 @@ from esker.node.server.refusals import REFUSALS_MAX
 from tests.cluster.certificates import Authority
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import get, post, put
-from tests.unit.node.server.http_client import Client, read_response, started, until
+from tests.unit.node.server.http_client import Client, read_response, started
+from tests.unit.waiting import until
 
 
 def plain(path: str, body: Any) -> bytes:

@@ -21,7 +21,8 @@ from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.duplex_fixture import EchoMethod
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import get, post
-from tests.unit.node.server.http_client import Client, read_response, soon, until
+from tests.unit.node.server.http_client import Client, read_response
+from tests.unit.waiting import soon, until
 
 PATH = "/v3/echo"
 WRITTEN_BYTES = 1 << 16

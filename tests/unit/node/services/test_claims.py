@@ -48,6 +48,7 @@ from esker.node.services.kv import Kv
 from esker.node.services.lock import LockService
 from tests.unit.node.auth_fixture import HASH
 from tests.unit.node.lone_member import LoneMember
+from tests.unit.waiting import eventually, turns
 
 ITERATIONS = 12
 """More loop iterations than a claim takes."""
@@ -56,11 +57,6 @@ ITERATIONS = 12
 def value_of(response: LeaderResponse) -> bytes:
     assert response.kv is not None
     return response.kv.value
-
-
-async def run_loop(count: int) -> None:
-    for _ in range(count):
-        await asyncio.sleep(0)
 
 
 class Clients:
@@ -98,7 +94,7 @@ async def holder_and_waiter() -> tuple[LoneMember, LockResponse, asyncio.Task[Lo
     await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
     first = await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(8))
-    await run_loop(ITERATIONS)
+    await turns(ITERATIONS)
     return member, first, waiting
 
 
@@ -147,9 +143,9 @@ async def test_a_client_that_leaves_at_any_moment_holds_no_lock(lease: int) -> N
         member = LoneMember()
         await member.change(LeaseGrantRequest(60, 8))
         locking = asyncio.create_task(Clients(member).lock(lease))
-        await run_loop(after)
+        await turns(after)
         locking.cancel()
-        await run_loop(ITERATIONS)
+        await turns(ITERATIONS)
         assert member.driver.failed == []
         held = member.parts.replica.store.range(b"m/", b"m0").kvs
         assert len(held) == (not locking.cancelled()), after
@@ -165,11 +161,11 @@ async def test_a_waiter_leaves_nothing_when_it_leaves_or_the_member_stops(
         await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
         first = await clients.lock(7)
         waiting = asyncio.create_task(clients.lock(lease))
-        await run_loop(after)
+        await turns(after)
         (member.parts.watches.internal.stop if stops else waiting.cancel)()
         with pytest.raises(StoppedWaiting if stops else asyncio.CancelledError):
             await asyncio.wait_for(waiting, 5)
-        await run_loop(ITERATIONS)
+        await turns(ITERATIONS)
         assert member.driver.failed == []
         assert [kv.key for kv in replica.store.range(b"m/", b"m0").kvs] == [first.key], after
         assert [each.ID for each in replica.applier.lessor.all()] == [7, 8], after
@@ -182,8 +178,7 @@ async def test_a_stopping_member_responds_to_waiting_clients(path: str) -> None:
     if path != "/election/observe":
         await Clients(member).lock(0)
     pending = asyncio.create_task(member.ask(path, {"name": "bQ=="}))
-    while not member.parts.watches.store.status().streams:  # noqa: ASYNC110 (nothing tells it)
-        await asyncio.sleep(0)
+    await eventually(lambda: member.parts.watches.store.status().streams)
     member.parts.watches.internal.stop()
     await member.client_port.stop(grace=3600)
     status, response = await pending
@@ -229,12 +224,12 @@ async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     clients, alice = Clients(member), Identity("alice", member.auth.revision)
     first = await clients.lock(7, alice)
     waiting = asyncio.create_task(clients.lock(lease, alice))
-    await run_loop(ITERATIONS)
+    await turns(ITERATIONS)
     await member.change(*change)
     await clients.unlock(first.key, CLUSTER)
     with pytest.raises((AuthOldRevision, PermissionDenied)):
         await asyncio.wait_for(waiting, 1)
-    await run_loop(ITERATIONS)
+    await turns(ITERATIONS)
     assert member.parts.replica.store.range(b"m/", b"m0").kvs == []
     await member.stop()
 
@@ -252,7 +247,7 @@ async def test_an_observer_without_permission_gets_no_more_values(
     assert value_of(await anext(leaders)) == b"one"
     await member.change(*change)
     following = asyncio.create_task(anext(leaders))
-    await run_loop(ITERATIONS)
+    await turns(ITERATIONS)
     await clients.proclaim(leader, b"two", CLUSTER)
     with pytest.raises((AuthOldRevision, PermissionDenied, UserEmpty)):
         await asyncio.wait_for(following, 1)

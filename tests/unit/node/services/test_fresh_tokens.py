@@ -17,7 +17,7 @@ from esker.node.apply.requests import CLUSTER
 from esker.node.auth.tokens import digest_of, new_token_secret
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.node.server.http_client import until
+from tests.unit.waiting import until
 
 RANGE = {"key": "aw=="}
 CALLS = [

@@ -34,7 +34,7 @@ from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import RequestTasks
 from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH, READWRITE
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.node.server.http_client import until
+from tests.unit.waiting import until
 
 FORBIDDEN = PutRequest(b"b", lease=7)
 """Attaches a key to lease 7 that alice may neither read nor write."""

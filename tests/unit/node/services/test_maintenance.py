@@ -23,7 +23,7 @@ from esker.node.api.messages import (
 from esker.node.services.maintenance import ALARMS_MAX, MaintenanceService
 from esker.node.space.alarm import SpaceAlarm
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.node.server.http_client import until
+from tests.unit.waiting import turns, until
 
 
 async def test_the_number_of_raised_alarms_is_limited() -> None:
@@ -95,8 +95,7 @@ async def test_a_lagging_member_applies_the_compaction_first() -> None:
     member.driver.applies = False
     member.parts.consensus.propose(CompactionRequest(3), lambda result: None)
     defragmenting = asyncio.create_task(bench.service.defragment(EmptyMessage(), None))
-    for _ in range(10):
-        await asyncio.sleep(0)
+    await turns(10)
     member.driver.resume()
     await defragmenting
     assert bench.compacted == [3]

@@ -23,6 +23,7 @@ from esker.node.space import diagnosis as space_diagnosis
 from esker.node.space.diagnosis import SpaceDiagnosis, findings
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import MEMBER, LoneMember
+from tests.unit.waiting import turns
 
 EXCEEDED = "etcdserver: mvcc: database space exceeded"
 QUOTA = 3 << 20
@@ -87,8 +88,7 @@ class Full:
 
     async def explain(self) -> None:
         running = asyncio.create_task(self.explanation.run())
-        for _ in range(20):
-            await asyncio.sleep(0)
+        await turns(20)
         running.cancel()
         await asyncio.wait([running])
 

@@ -9,6 +9,7 @@ import pytest
 
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import Compactor
+from tests.unit.waiting import turns
 
 
 class FakeBackend:
@@ -80,8 +81,7 @@ async def test_scheduled_marker_is_durable_before_any_row_is_deleted(running) ->
     compactor, backend = running
     backend.automatic = False
     compactor.submit(FakeJob(backend, 5, 1))
-    for _ in range(5):
-        await asyncio.sleep(0)
+    await turns(5)
     assert backend.events == []
     backend.automatic = True
     backend.commit()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from esker.raft.core.conf_change import (
@@ -28,12 +26,7 @@ from tests.unit.raft.driver_fixture import (
     StartNode,
     reject_call,
 )
-
-
-async def turn() -> None:
-    """Let this loop iteration and the next ones end."""
-    for _ in range(4):
-        await asyncio.sleep(0)
+from tests.unit.waiting import turns
 
 
 def types(transport: MemoryTransport) -> list[MessageType]:
@@ -66,13 +59,13 @@ async def lead(start_node: StartNode, **options: object) -> Node:
     """Member 1 as leader of term 1. The test plays the other members. Nothing is written yet."""
     node = await start_node(**options)
     node.campaign()
-    await turn()
+    await turns(4)
     for type_ in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
         node.wal.write()
-        await turn()
+        await turns(4)
         for voter in (2, 3):
             node.receive(Message(type=type_, to=1, sender=voter, term=1))
-        await turn()
+        await turns(4)
     assert node.leads
     types(node.transport)
     return node
@@ -92,7 +85,7 @@ def acknowledge(node: Node, index: int, sender: int = 2, *, eager: bool = False)
 async def test_a_vote_is_sent_after_it_is_durable(start_node: StartNode) -> None:
     node = await start_node()
     node.receive(Message(type=MessageType.VOTE, to=1, sender=2, term=5))
-    await turn()
+    await turns(4)
     assert node.wal.jobs == [(WalJob(HardState(5, 2, 0), [], None), True)]
     assert node.transport.sent == []
     node.wal.write()
@@ -105,7 +98,7 @@ async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
 ) -> None:
     node = await start_node()
     node.receive(append(line(1), line(2), commit=2))
-    await turn()
+    await turns(4)
     (job, sync), *others = node.wal.jobs
     assert ([entry.index for entry in job.entries], sync, others) == ([1, 2], True, [])
     assert node.transport.sent == []
@@ -123,19 +116,19 @@ async def test_a_follower_says_whether_its_clients_watch(
     node = await start_node()
     node.machine.watched = watched
     node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
-    await turn()
+    await turns(4)
     assert [message.eager for message in node.transport.sent] == [watched]
 
 
 async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> None:
     node = await start_node()
     node.receive(append(line(1)))
-    await turn()
+    await turns(4)
     # This message brings nothing new, but its response covers an entry that is being written.
     node.receive(append(line(1)))
-    await turn()
+    await turns(4)
     node.receive(append(line(2)))
-    await turn()
+    await turns(4)
     assert node.transport.sent == []
     for expected in (1, 1, 2):
         node.wal.write(1)
@@ -148,7 +141,7 @@ async def test_a_leader_greets_a_member_that_is_connected_again(start_node: Star
     node = await lead(start_node)
     types(node.transport)
     node.transport.receiver.connected(3)
-    await turn()
+    await turns(4)
     assert [(each.type, each.to) for each in node.transport.sent] == [(MessageType.HEARTBEAT, 3)]
 
 
@@ -157,11 +150,11 @@ async def test_proposals_of_a_loop_iteration_are_one_batch(start_node: StartNode
     node.wal.write()
     acknowledge(node, 1)
     acknowledge(node, 1, sender=3)
-    await turn()
+    await turns(4)
     jobs, batches = len(node.wal.jobs), node.transport.batches
     for number in range(100):
         node.driver.propose(b"line", number)
-    await turn()
+    await turns(4)
     assert len(node.wal.jobs) == jobs + 1
     assert len(node.wal.jobs[-1][0].entries) == 100
     assert node.transport.batches == batches + 1
@@ -182,7 +175,7 @@ async def test_the_ids_of_rejected_proposals_are_reported(start_node: StartNode)
     node = await lead(start_node, max_uncommitted_bytes=1000, max_message_bytes=400)
     for number in range(5):
         node.driver.propose(bytes(300), number)
-    await turn()
+    await turns(4)
     # Each batch has one proposal. The first 900 bytes fit, and the others do not.
     assert node.machine.rejected == [3, 4]
 
@@ -192,7 +185,7 @@ async def test_a_second_configuration_change_is_dropped(start_node: StartNode) -
     node = await lead(start_node)
     node.wal.write()
     acknowledge(node, 1)
-    await turn()
+    await turns(4)
     node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
     with pytest.raises(ProposalDropped):
         node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 5))
@@ -201,12 +194,12 @@ async def test_a_second_configuration_change_is_dropped(start_node: StartNode) -
 async def test_forwarded_batches_fit_into_a_message(start_node: StartNode) -> None:
     node = await start_node(max_message_bytes=1000)
     node.receive(append(line(1)))
-    await turn()
+    await turns(4)
     node.wal.write()
     types(node.transport)
     for size in (400, 400, 400, 3000, 10):
         node.driver.propose(bytes(size), size)
-    await turn()
+    await turns(4)
     sizes = [[len(entry.data) for entry in message.entries] for message in node.transport.sent]
     assert sizes == [[400, 400], [400], [3000], [10]]
     assert types(node.transport) == [MessageType.PROPOSE] * 4
@@ -232,10 +225,10 @@ async def test_a_message_with_an_unreadable_proposal_is_rejected_as_a_whole(
     good = Entry(0, 0, EntryType.NORMAL, b"good")
     last = node.status().last_index
     node.receive(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good, entry]))
-    await turn()
+    await turns(4)
     assert node.status().last_index == last
     node.receive(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good]))
-    await turn()
+    await turns(4)
     assert node.status().last_index == last + 1
 
 
@@ -254,7 +247,7 @@ async def test_configuration_changes_are_applied_alone(start_node: StartNode) ->
         Entry(1, 5, EntryType.CONF_CHANGE, bad),
     ]
     node.receive(append(*entries, commit=5))
-    await turn()
+    await turns(4)
     node.wal.write()
     assert node.machine.batches == [[1], [2], [3, 4], [5]]
     assert node.machine.lines == [b"x", b"x", b"x", b"rejected"]
@@ -266,17 +259,17 @@ async def test_a_configuration_waits_until_its_commit_is_durable(start_node: Sta
     node = await start_node()
     change = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 3))
     node.receive(append(line(1), Entry(1, 2, EntryType.CONF_CHANGE, change), line(3)))
-    await turn()
+    await turns(4)
     node.wal.write()
     node.receive(append(index=3, commit=3))
-    await turn()
+    await turns(4)
     assert node.machine.batches == [[1]]
     assert node.wal.jobs[1:] == [(WalJob(HardState(1, 0, 3)), True)]
     node.receive(append(index=3, commit=3))
-    await turn()
+    await turns(4)
     assert [job.hard_state for job, _ in node.wal.jobs[2:]] == [None], "it is requested once"
     node.wal.write()
-    await turn()
+    await turns(4)
     assert node.machine.batches == [[1], [2], [3]]
 
 
@@ -291,12 +284,12 @@ async def test_broken_machine_silences_the_driver_once(start_node: StartNode) ->
 
     node.machine.on_apply = burst
     node.receive(append(line(1), commit=1))
-    await turn()
+    await turns(4)
     types(node.transport)
     node.wal.write()
     node.receive(append(line(2), commit=2))
     node.driver.fail(RuntimeError("later"))
-    await turn()
+    await turns(4)
     assert [str(error) for error in node.errors] == ["cannot apply"]
     assert types(node.transport) == [MessageType.APPEND_RESPONSE]
     with pytest.raises(ProposalDropped):
@@ -315,7 +308,7 @@ async def test_after_a_failure_of_the_wal_no_message_is_sent(
     types(node.transport)
     node.wal.write()
     acknowledge(node, 1)
-    await turn()
+    await turns(4)
     assert node.transport.sent == []
     assert [type(error) for error in node.errors] == [WalFailed]
     assert "raft stops: no space left" in caplog.text
@@ -359,7 +352,7 @@ async def test_a_member_campaigns_early_only_if_it_reaches_a_quorum(start_node: 
         node.transport.since = reached
         for _ in range(3):
             node.tick()
-        await turn()
+        await turns(4)
         node.wal.write()
         assert types(node.transport) == expected
 
@@ -367,10 +360,10 @@ async def test_a_member_campaigns_early_only_if_it_reaches_a_quorum(start_node: 
 async def test_a_leader_that_is_gone_is_replaced_within_a_tick(start_node: StartNode) -> None:
     node = await start_node()
     node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
-    await turn()
+    await turns(4)
     node.transport.receiver.gone(2)
     node.tick()
-    await turn()
+    await turns(4)
     node.wal.write()
     assert MessageType.PRE_VOTE in types(node.transport)
     assert node.machine.leaders_gone == [1]
@@ -380,17 +373,17 @@ async def test_leader_with_a_stalled_disk_hands_over(start_node: StartNode) -> N
     node = await lead(start_node)
     node.wal.write()
     acknowledge(node, 1, sender=3)
-    await turn()
+    await turns(4)
     node.driver.propose(b"line", 1)
-    await turn()
+    await turns(4)
     acknowledge(node, 2, sender=3)
-    await turn()
+    await turns(4)
     types(node.transport)
     node.transport.since = {2: 20.0, 3: 10.0}
     assert node.driver.successor() == 3
     node.stall_disk(11 * NEVER)
     node.tick()
-    await turn()
+    await turns(4)
     assert MessageType.TIMEOUT_NOW in types(node.transport)
     assert node.status().lead_transferee == 3
 
@@ -400,7 +393,7 @@ async def test_leader_with_a_stalled_disk_hands_over(start_node: StartNode) -> N
 
 async def apply_lines(node: Node, first: int, last: int) -> None:
     node.receive(append(*[line(i, b"%d" % i) for i in range(first, last + 1)], commit=last))
-    await turn()
+    await turns(4)
     node.wal.write()
     assert node.machine.index == last
 

@@ -16,7 +16,7 @@ from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.net.transport import SnapshotSource
-from tests.unit.raft.driver_fixture import eventually
+from tests.unit.waiting import eventually
 
 NAMED = Message(type=MessageType.SNAPSHOT, to=2, sender=1, term=3, snapshot=Snapshot(5, 2))
 

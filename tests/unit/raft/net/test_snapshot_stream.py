@@ -21,11 +21,11 @@ from tests.unit.raft.transport_fixture import (
     Source,
     StartMember,
     ends,
-    eventually,
     greeted,
     hello,
     snapshot_message,
 )
+from tests.unit.waiting import eventually
 
 
 async def test_snapshot_arrives_whole_before_its_message(start_member: StartMember) -> None:
@@ -151,9 +151,7 @@ def test_a_receiver_that_dies_in_between_causes_an_os_error(factory) -> None:
         port = server.sockets[0].getsockname()[1]
         _, writer = await asyncio.open_connection("127.0.0.1", port)
         await gone.wait()
-        async with asyncio.timeout(5):
-            while not writer.transport.is_closing():  # noqa: ASYNC110 - there is no event for it
-                await asyncio.sleep(0.001)
+        await eventually(writer.transport.is_closing)
         await asyncio.sleep(0.01)
         message = Message(type=MessageType.SNAPSHOT, to=2, sender=1, snapshot=Snapshot(7, 2))
         with pytest.raises(OSError):

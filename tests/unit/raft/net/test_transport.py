@@ -33,13 +33,13 @@ from tests.unit.raft.transport_fixture import (
     Member,
     StartMember,
     ends,
-    eventually,
     greeted,
     hello,
     message,
     open_raw,
     read_whole_reply,
 )
+from tests.unit.waiting import eventually, turns
 
 # -- messages
 
@@ -242,8 +242,7 @@ async def test_there_is_a_pause_after_a_connection_that_broke_immediately(
     await one.connected(two)
     two.break_connections()
     await one.recorder.until(lambda: one.recorder.lost)
-    for _ in range(20):
-        await asyncio.sleep(0)
+    await turns(20)
     assert one.transport.active_since(2) is None
     assert one.transport.counters[2].connections_lost == 1
 

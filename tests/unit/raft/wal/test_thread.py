@@ -13,6 +13,7 @@ from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.thread import WalThread
 from esker.raft.wal.wal import Wal, WalFailed, WalJob
 from tests.faulty_disk import FaultyDisk
+from tests.unit.waiting import eventually
 
 PATH = "/wal"
 
@@ -57,11 +58,6 @@ def job(index: int) -> WalJob:
     return WalJob(HardState(1, 1, index), [Entry(1, index, 0, b"v")])
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    while not condition():  # noqa: ASYNC110  the other side is a thread, which sets no event
-        await asyncio.sleep(0)
-
-
 def thread_of(
     wal: Wal,
     failed: Callable[[Exception], None] | None = None,
@@ -84,7 +80,7 @@ async def test_waiting_jobs_are_one_group_and_done_in_order(disk: FaultyDisk) ->
     done: list[int] = []
     syncs = disk.syncs
     thread.submit(job(1), lambda: done.append(1), sync=True)
-    await until(wal.busy.is_set)
+    await eventually(wal.busy.is_set)
     for index in range(2, 7):
         thread.submit(job(index), lambda index=index: done.append(index), sync=index % 2 == 0)
     assert done == []
@@ -103,11 +99,11 @@ async def test_a_failure_is_reported_once_and_ends_the_thread(disk: FaultyDisk) 
     thread = thread_of(wal, failures.append)
     done: list[int] = []
     thread.submit(job(1), lambda: done.append(1), sync=True)
-    await until(wal.busy.is_set)
+    await eventually(wal.busy.is_set)
     disk.sync_error = errno.EIO
     thread.submit(job(2), lambda: done.append(2), sync=True)
     wal.go.set()
-    await until(lambda: bool(failures))
+    await eventually(lambda: bool(failures))
     thread.submit(job(3), lambda: done.append(3), sync=True)
     await thread.stop()
     await thread.stop()
