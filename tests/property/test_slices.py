@@ -23,7 +23,7 @@ from esker.node.apply.requests import (
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.property.test_txn import entries_of, finish, logs, outcome, state_of
-from tests.unit.mvcc.history import events_between
+from tests.unit.mvcc.stores import events_between
 from tests.unit.node.apply_fixture import Crash, Machine
 
 QUERIES = [

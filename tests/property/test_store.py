@@ -27,7 +27,7 @@ from esker.node.api.messages import (
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model
-from tests.unit.mvcc.history import events_between
+from tests.unit.mvcc.stores import events_between
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"b", b"c"])
 ENDS = st.one_of(st.sampled_from([b"", b"\x00", b"d"]), KEYS)

@@ -8,16 +8,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Protocol
+from typing import Any, Protocol
 
 from esker.mvcc.backend import KEY, META, Backend
 from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.node.apply import schema
 from tests.memory_backend import MemoryBackend
 
 END = b"\xff" * 24
@@ -125,6 +128,10 @@ class LmdbRig:
         if name == self.dies_at:
             raise Killed(name)
 
+    def poll_at(self, now: float) -> None:
+        self.now = now
+        self.backend.poll()
+
     def blocked(self) -> bool:
         return self.backend.blocked(self.resume)
 
@@ -186,3 +193,29 @@ class LmdbRig:
             gate.open.set()
         self.gates.clear()
         self.backend.close()
+
+
+def row(number: int) -> bytes:
+    return number.to_bytes(17, "big")
+
+
+def put_entries(backend: LmdbBackend, first: int, last: int, value: bytes = b"v") -> None:
+    """Apply entries first..last, each writing the revision with its own index."""
+    for index in range(first, last + 1):
+        backend.put(KEY, row(index), value)
+        backend.end_entries(index, 1)
+
+
+def names(path: Path) -> set[str]:
+    return {child.name for child in path.iterdir()}
+
+
+def numbers(backend: LmdbBackend) -> list[int]:
+    return [int.from_bytes(key, "big") for key, _ in backend.range(KEY, b"", END, 0)]
+
+
+def on_loop(path: Path, **options: Any) -> LmdbBackend:
+    """A backend with a member's tables that reports to the running event loop."""
+    loop = asyncio.get_running_loop()
+    options = {"tables": schema.TABLES, "map_size": 256 << 20} | options
+    return LmdbBackend(path, post=loop.call_soon_threadsafe, clock=time.monotonic, **options)

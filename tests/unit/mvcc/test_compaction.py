@@ -10,27 +10,7 @@ from esker.mvcc.revision import decode_row_key, is_tombstone
 from esker.mvcc.schema import FINISHED_COMPACTED_REV
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
-
-
-def put(store: Store, *names: bytes) -> int:
-    txn = store.write()
-    for name in names:
-        txn.put(name, b"value")
-    return txn.end()
-
-
-def delete(store: Store, name: bytes, end: bytes = b"") -> int:
-    txn = store.write()
-    txn.delete_range(name, end)
-    return txn.end()
-
-
-def restored(backend: MemoryBackend) -> Store:
-    store = Store(backend)
-    for _ in store.restore():
-        pass
-    store.check_invariants()
-    return store
+from tests.unit.mvcc.stores import compact, delete, put, restored
 
 
 def rows(backend: MemoryBackend) -> list[str]:
@@ -40,19 +20,12 @@ def rows(backend: MemoryBackend) -> list[str]:
     ]
 
 
-def drive(job, limit: int = 1000) -> int:
-    steps = 1
-    while not job.step(limit):
-        steps += 1
-    return steps
-
-
 def test_acceptance():
     store = Store(MemoryBackend())
     put(store, b"k")
     with pytest.raises(Compacted):
         store.compact(-1)
-    drive(store.compact(0))
+    compact(store, 0)
     with pytest.raises(Compacted) as again:
         store.compact(0)
     assert (again.value.revision, again.value.compact_revision) == (0, 0)
@@ -60,7 +33,7 @@ def test_acceptance():
         store.compact(3)
     assert (future.value.revision, future.value.current_revision) == (3, 2)
     assert store.compact_rev == 0
-    drive(store.compact(2))
+    compact(store, 2)
     assert (store.compact_rev, store.finished_compact_rev, store.current_rev) == (2, 2, 2)
 
 
@@ -99,13 +72,10 @@ def test_a_key_written_and_deleted_in_one_txn():
     txn.delete_range(b"k")
     txn.end()
     put(store, b"other")
-    drive(store.compact(4))
+    compact(store, 4)
     assert rows(store.backend) == ["4"]
     put(store, b"k")
     store.check_invariants()
-
-
-# Crashes
 
 
 def test_the_revision_never_drops_below_the_compact_revision():
@@ -118,5 +88,6 @@ def test_the_revision_never_drops_below_the_compact_revision():
     store.compact(4)
     backend.delete_many(KEY, [key for key, _ in backend.range(KEY, b"\0", b"\xff", 0)])
     again = restored(backend)
+    again.check_invariants()
     assert (again.current_rev, again.compact_rev, again.finished_compact_rev) == (4, 4, -1)
     assert put(again, b"k") == 5

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from unittest.mock import patch
-
 import google_crc32c
 import pytest
 
@@ -14,37 +12,24 @@ from esker.mvcc.record import HEAD_BYTES
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
+from tests.unit.mvcc.stores import compact, delete, put
 
 
 def filled() -> Store:
     store = Store(MemoryBackend())
     for value in (b"1", b"2"):
-        txn = store.write()
-        txn.put(b"a", value)
-        txn.put(b"b", value)
-        txn.end()
-    txn = store.write()
-    txn.delete_range(b"a")
-    txn.end()
-    txn = store.write()
-    txn.put(b"a", b"3")
-    txn.end()
+        put(store, b"a", b"b", value=value)
+    delete(store, b"a")
+    put(store, b"a", value=b"3")
     return store
 
 
-def hash_of(store: Store, revision: int = 0, slice_rows: int = 1000) -> HashKV:
+def hash_of(store: Store, revision: int = 0) -> HashKV:
     store.backend.end_entries(1, 1)
     store.backend.commit()
-    with patch("esker.mvcc.hash_kv.SLICE_ROWS", slice_rows):
-        *pauses, result = store.hash_kv(store.backend.snapshot(), revision)
+    *pauses, result = store.hash_kv(store.backend.snapshot(), revision)
     assert pauses == [None] * len(pauses)
     return result
-
-
-def compact(store: Store, revision: int, limit: int = 1000) -> None:
-    job = store.compact(revision)
-    while not job.step(limit):
-        pass
 
 
 def test_it_is_the_crc32c_of_row_keys_and_messages():

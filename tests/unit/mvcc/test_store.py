@@ -13,6 +13,7 @@ from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import row_key, tombstone_key
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
+from tests.unit.mvcc.stores import delete, put
 
 
 def filled() -> Store:
@@ -56,8 +57,7 @@ def test_inconsistent_rows_are_corruption(rows):
         backend.put(KEY, key, row)
     store = Store(backend)
     with pytest.raises(CorruptionError):
-        for _ in store.restore():
-            pass
+        list(store.restore())
     assert store.current_rev == 1
 
 
@@ -73,13 +73,8 @@ def test_no_per_key_object_is_tracked_by_the_garbage_collector():
 def test_a_replaced_store_is_freed_in_bounded_steps() -> None:
     store = Store(MemoryBackend())
     for number in range(25):
-        txn = store.write()
-        txn.put(b"%02d" % number, b"v")
-        txn.put(b"%02d" % number, b"w")
-        txn.end()
-    txn = store.write()
-    txn.delete_range(b"0", b"1")
-    txn.end()
+        put(store, *[b"%02d" % number] * 2)
+    delete(store, b"0", b"1")
     held = [len(store.index.entries)]
     for _ in store.index.dismantle(10):
         held.append(len(store.index.entries))

@@ -13,6 +13,7 @@ from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work
 from esker.mvcc.store import Store
 from esker.mvcc.txn import Deleted
 from tests.memory_backend import MemoryBackend
+from tests.unit.mvcc.stores import delete, put
 
 ALL = (b"\0", b"\0")
 
@@ -38,18 +39,6 @@ def short_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 2 * PAIR_BYTES)
 
 
-def put(store: Store, key: bytes, value: bytes = b"", lease: int = 0) -> int:
-    txn = store.write()
-    txn.put(key, value, lease)
-    return txn.end()
-
-
-def delete(store: Store, key: bytes, end: bytes = b"") -> int:
-    txn = store.write()
-    txn.delete_range(key, end)
-    return txn.end()
-
-
 def keys(result) -> list[bytes]:
     return [kv.key for kv in result.kvs]
 
@@ -60,7 +49,7 @@ def keys(result) -> list[bytes]:
 def sorted_store(store: Store) -> Store:
     """s1 created and written first, s0 created last, s2 written last and twice."""
     for name, value in ((b"s1", b"2"), (b"s2", b"9"), (b"s0", b"3"), (b"s2", b"1")):
-        put(store, name, value)
+        put(store, name, value=value)
     return store
 
 
@@ -98,7 +87,7 @@ def test_sorting(store, target, ascending):
 )
 def test_a_range_reads_only_the_rows_that_it_needs(store, options, reads):
     names = fill(store, 9)
-    put(store, names[3], b"changed")
+    put(store, names[3], value=b"changed")
     store.backend.reads = 0
     assert store.range(*ALL, options).count == 9
     assert store.backend.reads == reads
@@ -106,9 +95,9 @@ def test_a_range_reads_only_the_rows_that_it_needs(store, options, reads):
 
 @pytest.mark.parametrize("revision", [0, 3])
 def test_keys_only(store, revision):
-    put(store, b"a", b"2", lease=7)
-    put(store, b"b", b"1")
-    put(store, b"c", b"0")
+    put(store, b"a", value=b"2", lease=7)
+    put(store, b"b", value=b"1")
+    put(store, b"c", value=b"0")
     options = RangeOptions(keys_only=True, revision=revision)
     a, b, *_ = store.range(*ALL, options).kvs
     assert a == KeyValue(b"a", b"", 2, 2, 1, 7)
@@ -124,7 +113,7 @@ def test_keys_only(store, revision):
 def fill(store: Store, count: int) -> list[bytes]:
     names = [b"%03d" % i for i in range(count)]
     for name in names:
-        put(store, name, name)
+        put(store, name, value=name)
     return names
 
 
@@ -189,9 +178,9 @@ def test_a_delete_returns_the_previous_pairs(store, short_slices):
 def test_large_values_make_short_steps(store, options):
     """Each step reads only a few rows and reports how many bytes it keeps."""
     for number in range(40):
-        put(store, b"%02d" % number, bytes(SLICE_BYTES))
+        put(store, b"%02d" % number, value=bytes(SLICE_BYTES))
     for number in range(40 if options.keys_only else 0):  # Or the index alone would suffice.
-        put(store, b"%02d" % number)
+        put(store, b"%02d" % number, value=b"")
     put(store, b"x")
     whole = store.range(*ALL, options)
     store.backend.reads, reads, reported = 0, [], 0
@@ -219,7 +208,7 @@ def test_a_compaction_after_the_only_step_fails_a_single_key_read(store):
 
 
 def test_an_indexed_row_missing_from_the_backend_is_corruption(store):
-    put(store, b"k", b"v")
+    put(store, b"k", value=b"v")
     store.backend.delete("key", row_key(2, 0))
     for end in (b"", b"\0"):
         with pytest.raises(CorruptionError):
@@ -238,9 +227,7 @@ def test_sorting_in_steps_matches_a_plain_sort(
     monkeypatch.setattr("esker.mvcc.txn.SORT_KEYS", 7)
     store = Store(MemoryBackend())
     for number in range(60):
-        txn = store.write()
-        txn.put(b"%02d" % (number * 7 % 40), b"%d" % (number % 3))
-        txn.end()
+        put(store, b"%02d" % (number * 7 % 40), value=b"%d" % (number % 3))
     options = RangeOptions(limit=limit, sort_order=order, sort_target=target, max_mod_revision=61)
     whole = store.range(b"\0", b"\0", options)
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 3 * PAIR_BYTES)

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import MvccError
-from esker.mvcc.store import Store
 from esker.node.api.errors import ApplyError
 from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
 from esker.node.apply.alarm import Alarms
@@ -16,6 +15,7 @@ from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import Members
 from esker.node.apply.requests import Caller, Request, encode
 from tests.memory_backend import MemoryBackend
+from tests.unit.mvcc.stores import restored
 
 
 class Crash(Exception):
@@ -32,9 +32,7 @@ class Machine:
         hit: Callable[[str], None] = lambda name: None,
     ) -> None:
         self.backend = backend or MemoryBackend()
-        self.store = Store(self.backend)
-        for _ in self.store.restore():
-            pass
+        self.store = restored(self.backend)
         self.lessor = Lessor(self.backend)
         self.alarms = Alarms(self.backend)
         self.members = Members(self.backend)

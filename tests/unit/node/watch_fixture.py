@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 from esker.mvcc.kv import Notice, WatchMessage
-from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits
 from esker.node.api.errors import PermissionDenied, UserEmpty
 from esker.node.apply.requests import Identity
@@ -17,6 +17,7 @@ from esker.node.runtime.scheduler import Scheduler
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from tests.memory_backend import MemoryBackend
+from tests.unit.mvcc.stores import delete, put, restored
 from tests.unit.node.server.connection_fixture import FakeLoop
 
 
@@ -51,13 +52,11 @@ class FakeSink:
     def __init__(self) -> None:
         self.full = False
         self.messages: list[WatchMessage] = []
-        self.sends = 0
         self.slices = 0
         self.finished: list[Exception | None] = []
 
     def send(self, messages: Any) -> None:
         self.messages += messages
-        self.sends += 1
 
     def encode_ahead(self, notice: Notice) -> bool:
         self.slices += 1
@@ -87,35 +86,20 @@ class WatchBench:
     def __init__(self, limits: Limits | None = None) -> None:
         self.loop = FakeLoop()
         self.time = self.step_seconds = 0.0
-        self.store = Store(MemoryBackend())
-        for _ in self.store.restore():
-            pass
+        self.store = restored(MemoryBackend())
+        self.put, self.delete = partial(put, self.store), partial(delete, self.store)
         replica: Any = SimpleNamespace(store=self.store, store_observers=[], installing=False)
         self.auth = FakeAuth()
         replica.applier = SimpleNamespace(auth=self.auth)
         self.watches = Watches(
             replica, scheduler=Scheduler(self.loop.call_soon, self._now), limits=limits
         )
-        self.sweep()
+        self.watches.sweep()
 
     def _now(self) -> float:
         """Each look at the clock takes `step_seconds`."""
         self.time += self.step_seconds
         return self.time
-
-    def sweep(self) -> None:
-        self.watches.sweep()
-
-    def put(self, *keys: bytes, value: bytes = b"v") -> int:
-        txn = self.store.write()
-        for key in keys:
-            txn.put(key, value)
-        return txn.end()
-
-    def delete(self, key: bytes) -> int:
-        txn = self.store.write()
-        txn.delete_range(key)
-        return txn.end()
 
     def session(self, token: str = "", sink: FakeSink | None = None) -> tuple[Any, FakeSink]:
         sink = sink or FakeSink()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,37 +11,18 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
 from esker.mvcc.lmdb import backend as lmdb_backend
-from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
+from esker.mvcc.lmdb.backend import BatchLimits
 from esker.mvcc.lmdb.view import VIEWS_MAX
 from esker.mvcc.overlay import Batch
-from tests.unit.mvcc.backends import END, LmdbRig, quick_folder
+from tests.unit.mvcc.backends import (
+    END,
+    LEASE,
+    LmdbRig,
+    put_entries,
+    row,
+)
 
-LEASE = "lease"
 BEFORE_COMMIT = "backend.before_commit"
-
-
-def row(number: int) -> bytes:
-    return number.to_bytes(17, "big")
-
-
-@pytest.fixture
-def folder() -> Iterator[Path]:
-    with quick_folder() as path:
-        yield path
-
-
-@pytest.fixture
-def rig(folder: Path) -> Iterator[LmdbRig]:
-    rig = LmdbRig(folder)
-    yield rig
-    rig.close()
-
-
-def put_entries(backend: LmdbBackend, first: int, last: int, value: bytes = b"v") -> None:
-    """Apply entries first..last, each writing the revision with its own index."""
-    for index in range(first, last + 1):
-        backend.put(KEY, row(index), value)
-        backend.end_entries(index, 1)
 
 
 # ---- when a batch closes
@@ -94,14 +74,12 @@ def test_forced_commit_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
 
 def test_idle_sync_waits_for_the_end_of_the_entry(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
-    rig.now = 0.2
-    rig.backend.poll()
+    rig.poll_at(0.2)
     rig.settle()
     assert rig.backend.durable_index == 0
     rig.backend.begin_entries()
     rig.backend.put(LEASE, b"a", b"2")
-    rig.now = 9.0
-    rig.backend.poll()
+    rig.poll_at(9.0)
     rig.run_posted()
     assert not rig.backend.info().waiting_batches
     end_other_half(rig)
@@ -153,8 +131,7 @@ def test_open_entry_is_never_blocked(rig: LmdbRig, monkeypatch: pytest.MonkeyPat
 def test_an_unfinished_entry_never_reaches_the_disk(rig: LmdbRig) -> None:
     """An error inside an entry leaves the backend in this state."""
     begin_half(rig)
-    rig.now = 9.0
-    rig.backend.poll()
+    rig.poll_at(9.0)
     rig.reopen()
     assert rig.backend.applied() == (1, 1)
     assert rig.backend.get(LEASE, b"a") is None
@@ -167,27 +144,22 @@ def test_durable_index_trails_by_one_commit(rig: LmdbRig) -> None:
     """Without metasync, a commit's meta page is synced only by the next commit."""
     for index in (1, 2, 3):
         put_entries(rig.backend, index, index)
-        rig.now += 0.1
-        rig.backend.poll()
+        rig.poll_at(rig.now + 0.1)
         rig.settle()
         assert rig.backend.durable_index == index - 1
 
 
 def test_idle_backend_syncs_its_last_commit(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
-    rig.now = 0.2
-    rig.backend.poll()
+    rig.poll_at(0.2)
     rig.settle()
-    rig.now = 1.1
-    rig.backend.poll()
+    rig.poll_at(1.1)
     rig.settle()
     assert rig.backend.durable_index == 0
-    rig.now = 1.2
-    rig.backend.poll()
+    rig.poll_at(1.2)
     rig.settle()
     assert rig.backend.durable_index == 1
-    rig.now = 9.0
-    rig.backend.poll()
+    rig.poll_at(9.0)
     assert not rig.backend.info().waiting_batches, "there is nothing left to sync"
 
 
@@ -206,8 +178,7 @@ def test_rows_are_seen_at_every_stage_of_a_batch(rig: LmdbRig) -> None:
     gate = rig.gate("backend.after_commit")
     put_entries(rig.backend, 1, 3)
     assert everything() == [1, 2, 3]
-    rig.now = 0.1
-    rig.backend.poll()
+    rig.poll_at(0.1)
     gate.wait_reached()
     rig.backend.delete(KEY, row(2))
     put_entries(rig.backend, 4, 4)
@@ -320,12 +291,10 @@ def test_an_overdue_view_is_cancelled_with_an_error(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
     rig.flush()
     view = rig.backend.snapshot("hash")
-    rig.now += 60.0
-    rig.backend.poll()
+    rig.poll_at(rig.now + 60.0)
     assert view.range(KEY, b"", END, 0) == [(row(1), b"v")]
     assert rig.backend.info().readers == 1
-    rig.now += 1.0
-    rig.backend.poll()
+    rig.poll_at(rig.now + 1.0)
     assert rig.backend.info().readers == 0
     with pytest.raises(SnapshotExpired, match="hash"):
         view.range(KEY, b"", END, 0)

@@ -16,7 +16,7 @@ import pytest
 
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.lmdb.backend import BatchLimits
-from tests.unit.mvcc.backends import END, LmdbRig
+from tests.unit.mvcc.backends import LmdbRig, numbers, row
 
 EXIT_CODE = 77
 ENTRIES = 60
@@ -27,10 +27,6 @@ DEFRAG_POINTS = [
     f"defrag.{step}" for step in ("before_copy", "after_copy", "before_current", "after_current")
 ]
 INSTALL_POINTS = ["install.before_current", "install.after_current"]
-
-
-def row(number: int) -> bytes:
-    return number.to_bytes(17, "big")
 
 
 def apply(rig: LmdbRig, index: int) -> None:
@@ -48,8 +44,7 @@ def assert_consistent(rig: LmdbRig) -> int:
     """Assert that the stored index matches the rows, and return it."""
     index, _ = rig.backend.applied()
     assert int(rig.backend.get(META, SUM) or b"0") == index * (index + 1) // 2
-    present = [int.from_bytes(key, "big") for key, _ in rig.backend.range(KEY, b"", END, 0)]
-    assert present == list(range(max(1, index - 19), index + 1))
+    assert numbers(rig.backend) == list(range(max(1, index - 19), index + 1))
     return index
 
 

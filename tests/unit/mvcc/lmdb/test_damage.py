@@ -17,7 +17,7 @@ from esker.mvcc.lmdb import checksums, scrub
 from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.mvcc.lmdb.files import verify
 from esker.mvcc.revision import row_key
-from tests.unit.mvcc.backends import END, LEASE, TABLES, LmdbRig, quick_folder
+from tests.unit.mvcc.backends import END, LEASE, TABLES, LmdbRig
 
 PAGE = 4096
 MARK = b"BALANCE=1000"
@@ -40,14 +40,11 @@ def churn(rig: LmdbRig, chance: random.Random, entries: int) -> None:
 
 
 @pytest.fixture
-def rig() -> Iterator[LmdbRig]:
-    with quick_folder() as folder:
-        rig = LmdbRig(folder)
-        rig.backend.put(KEY, row_key(1, 0), MARK)
-        rig.backend.end_entries(1, 1)
-        churn(rig, random.Random(1), 8)
-        yield rig
-        rig.close()
+def rig(rig: LmdbRig) -> LmdbRig:
+    rig.backend.put(KEY, row_key(1, 0), MARK)
+    rig.backend.end_entries(1, 1)
+    churn(rig, random.Random(1), 8)
+    return rig
 
 
 def contents(rig: LmdbRig) -> list[object]:

@@ -10,6 +10,7 @@ from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
 from esker.mvcc.lmdb.generations import Generations
+from tests.unit.mvcc.backends import names
 
 MAP_BYTES = 16 << 20
 
@@ -32,10 +33,6 @@ def make(path: Path, index: int) -> None:
     with generation.tables.transaction() as txn:
         txn.write(META, {CONSISTENT_INDEX: encode_index(index, 2)})
     generation.env.close()
-
-
-def names(path: Path) -> set[str]:
-    return {child.name for child in path.iterdir()}
 
 
 def test_leftovers_of_every_kind_are_removed(tmp_path: Path) -> None:

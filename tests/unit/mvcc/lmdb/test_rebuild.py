@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,48 +15,32 @@ from esker.mvcc.errors import BackendFailed
 from esker.mvcc.lmdb import backend as lmdb_backend
 from esker.mvcc.lmdb import generations
 from esker.mvcc.lmdb import rebuild as lmdb_rebuild
-from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
+from esker.mvcc.lmdb.backend import BatchLimits
 from esker.mvcc.lmdb.files import verify
 from esker.mvcc.lmdb.generations import Generations
 from esker.mvcc.lmdb.writer import Writer
-from tests.unit.mvcc.backends import END, LmdbRig, quick_folder
-
-LEASE = "lease"
-
-
-def row(number: int) -> bytes:
-    return number.to_bytes(17, "big")
-
-
-@pytest.fixture
-def folder() -> Iterator[Path]:
-    with quick_folder() as path:
-        yield path
+from tests.unit.mvcc.backends import (
+    END,
+    LEASE,
+    LmdbRig,
+    names,
+    numbers,
+    put_entries,
+    row,
+)
 
 
 @pytest.fixture
-def rig(folder: Path) -> Iterator[LmdbRig]:
-    rig = LmdbRig(folder)
-    for index in range(1, 201):
-        rig.backend.put(KEY, row(index), b"x" * 2000)
-        rig.backend.end_entries(index, 1)
+def rig(rig: LmdbRig) -> LmdbRig:
+    put_entries(rig.backend, 1, 200, b"x" * 2000)
     rig.flush()
-    yield rig
-    rig.close()
+    return rig
 
 
 def delete(rig: LmdbRig, first: int, last: int) -> None:
     rig.backend.delete_many(KEY, [row(number) for number in range(first, last + 1)])
     rig.backend.end_entries(rig.backend.applied()[0] + 1, 1)
     rig.flush()
-
-
-def names(path: Path) -> set[str]:
-    return {child.name for child in path.iterdir()}
-
-
-def numbers(backend: LmdbBackend) -> list[int]:
-    return [int.from_bytes(key, "big") for key, _ in backend.range(KEY, b"", END, 0)]
 
 
 def wait_gone(rig: LmdbRig, name: str) -> None:
@@ -284,13 +267,11 @@ def test_index_after_install_and_crash_is_that_of_the_snapshot(
     outcome: list = []
     rig.backend.install(received, outcome.append)
     gate.wait_reached()
-    rig.now += 5.0
-    rig.backend.poll()
+    rig.poll_at(rig.now + 5.0)
     rig.backend.force_commit()
     gate.open.set()
     rig.run_until(lambda: outcome)
-    rig.now += 5.0
-    rig.backend.poll()
+    rig.poll_at(rig.now + 5.0)
     rig.kill("backend.before_commit")
     assert rig.backend.applied() == (900, 4)
     assert rig.backend.range(LEASE, b"", END, 0) == [(b"their lease", b"1")]

@@ -16,15 +16,11 @@ from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import SnapshotExpired
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.lmdb.files import verify
-from tests.unit.mvcc.backends import TABLES
+from tests.unit.mvcc.backends import END, TABLES, on_loop, row
+from tests.unit.mvcc.backends import numbers as stored
 
 SECONDS = 4.0
 KEPT = 300
-END = b"\xff" * 24
-
-
-def row(number: int) -> bytes:
-    return number.to_bytes(17, "big")
 
 
 def read_view(backend: LmdbBackend, view: object) -> int:
@@ -55,14 +51,8 @@ async def test_everything_concurrently(tmp_path: Path) -> None:
     loop = asyncio.get_running_loop()
     fatal: list[Exception] = []
     choose = random.Random(7)
-    backend = LmdbBackend(
-        tmp_path,
-        tables=TABLES,
-        map_size=256 << 20,
-        post=loop.call_soon_threadsafe,
-        clock=loop.time,
-        limits=BatchLimits(seconds=0.002, ops=50),
-        on_fatal=fatal.append,
+    backend = on_loop(
+        tmp_path, tables=TABLES, limits=BatchLimits(seconds=0.002, ops=50), on_fatal=fatal.append
     )
     ends = loop.time() + SECONDS
     read = copied = rebuilt = 0
@@ -112,16 +102,7 @@ async def test_everything_concurrently(tmp_path: Path) -> None:
     index = backend.applied()[0]
     await loop.run_in_executor(None, backend.close)
     assert not fatal and read and copied and rebuilt > 3
-    again = LmdbBackend(
-        tmp_path,
-        tables=TABLES,
-        map_size=256 << 20,
-        post=loop.call_soon_threadsafe,
-        clock=loop.time,
-    )
+    again = on_loop(tmp_path, tables=TABLES)
     assert again.applied() == (index, 1)
-    rows = again.range(KEY, b"", END, 0)
-    assert [int.from_bytes(key, "big") for key, _ in rows] == list(
-        range(max(1, index - KEPT + 1), index + 1)
-    )
+    assert stored(again) == list(range(max(1, index - KEPT + 1), index + 1))
     again.close()

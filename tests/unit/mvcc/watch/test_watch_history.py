@@ -11,8 +11,8 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import WatchMessage
 from esker.mvcc.revision import first_row_key, row_key
-from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits
+from tests.unit.mvcc.stores import compact, restored
 from tests.unit.mvcc.watch_rig import TIGHT, A, Rig, revisions
 
 
@@ -30,10 +30,7 @@ def test_a_replay_never_skips_a_missing_row(missing: tuple[int, int], slice_rows
     """A stale page lacks rows, although those that it has are intact."""
     rig = Rig(Limits(slice_rows=slice_rows))
     rig.puts(10)
-    txn = rig.store.write()
-    for key in (b"a", b"b", b"c"):
-        txn.put(key, b"")
-    txn.end()
+    rig.put(b"a", b"b", b"c")
     rig.puts(1)
     rig.store.backend.delete(KEY, row_key(*missing))
     rig.watch(b"a", start_rev=4)
@@ -41,28 +38,15 @@ def test_a_replay_never_skips_a_missing_row(missing: tuple[int, int], slice_rows
         rig.settle()
 
 
-def test_a_gap_in_a_verified_file_is_not_damage(rig: Rig) -> None:
+@pytest.mark.parametrize("keys", [[b"a"], [b"a", b"b"]], ids=["a row less", "the rows add up"])
+def test_a_gap_in_a_verified_file_is_not_damage(rig: Rig, keys: list[bytes]) -> None:
     """Every member would have it, and one watch would stop them all."""
-    rig.puts(10)
-    rig.store.backend.delete(KEY, row_key(5, 0))
-    store = Store(rig.store.backend)
-    list(store.restore())
-    events, _ = store.read_events(first_row_key(2), 0)
-    assert [event.kv.mod_revision for event in events] == [2, 3, 4, *range(6, 12)]
-
-
-def test_a_gap_in_a_verified_file_is_found_although_the_rows_add_up(rig: Rig) -> None:
     rig.puts(3)
-    txn = rig.store.write()
-    for key in (b"a", b"b"):
-        txn.put(key, b"")
-    txn.end()
+    rig.put(*keys)
     rig.puts(1)
     rig.store.backend.delete(KEY, row_key(3, 0))
-    store = Store(rig.store.backend)
-    list(store.restore())
-    events, _ = store.read_events(first_row_key(2), 0)
-    assert [event.kv.mod_revision for event in events] == [2, 4, 5, 5, 6]
+    events, _ = restored(rig.store.backend).read_events(first_row_key(2), 0)
+    assert [event.kv.mod_revision for event in events] == [2, 4, *[5] * len(keys), 6]
 
 
 def test_a_watcher_far_behind_does_not_delay_the_others() -> None:
@@ -96,7 +80,7 @@ def test_many_watchers_do_not_starve_one_that_is_far_behind() -> None:
 def test_a_compaction_does_not_cancel_a_synced_watcher(rig: Rig) -> None:
     rig.watch(b"a")
     rig.puts(5, b"other")
-    rig.compact(6)
+    compact(rig.store, 6)
     rig.put(b"a")
     assert revisions(rig.settle()) == [7]
 
@@ -107,7 +91,7 @@ def test_22294_each_stale_watcher_gets_one_cancel_and_is_freed() -> None:
     for _ in range(2000):
         rig.stream.watch(A._replace(start_rev=2))
         rig.stream.take()
-    rig.compact(8)
+    compact(rig.store, 8)
     received: list[WatchMessage] = []
     for _ in range(200):
         rig.watches.catch_up()
@@ -127,8 +111,9 @@ def test_a_snapshot_without_the_missing_history_cancels_the_watcher() -> None:
     rig.puts(10)
     newer = Rig()
     newer.puts(30)
-    newer.compact(20)
-    rig.restart(newer.store)
+    compact(newer.store, 20)
+    rig.watches.attach(newer.store)
+    rig.watches.check_invariants()
     first, second, canceled = rig.settle()
     assert revisions([first, second]) == [2, 3]
     assert canceled == WatchMessage(0, 0, canceled=True, compact_revision=20)

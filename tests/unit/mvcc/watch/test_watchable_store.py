@@ -9,6 +9,7 @@ import pytest
 
 from esker.mvcc.kv import WatchMessage, WatchOptions
 from esker.mvcc.watch.watcher import Limits
+from tests.unit.mvcc.stores import compact
 from tests.unit.mvcc.watch_rig import EVERYTHING, TIGHT, A, Rig, events, revisions
 
 INT64_MAX = 2**63 - 1
@@ -69,7 +70,7 @@ def test_prev_kv_is_captured_as_the_change_happens(rig: Rig) -> None:
     rig.put(b"a", value=b"1")
     rig.watch(b"a", prev_kv=True)
     rig.delete(b"a")
-    rig.compact(3)
+    compact(rig.store, 3)
     (event,) = events(rig.stream.take())
     assert event.prev_kv is not None and event.prev_kv.value == b"1"
 

@@ -11,6 +11,7 @@ import pytest
 from esker.mvcc.errors import BackendFailed, Compacted
 from esker.node.api.messages import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from esker.node.runtime.callbacks import Cancel
+from tests.unit.mvcc.stores import put
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.waiting import turns
 
@@ -26,12 +27,7 @@ class Caller:
         self.store = self.member.parts.replica.store
         self.results: list[Any] = []
         for number in range(KEYS):
-            self.put(b"%04d" % number, b"old")
-
-    def put(self, key: bytes, value: bytes) -> None:
-        writing = self.store.write()
-        writing.put(key, value)
-        writing.end()
+            put(self.store, b"%04d" % number, value=b"old")
 
     def begin_read(self, request: RangeRequest | TxnRequest) -> Cancel:
         """Begin a read that takes more than one slice."""
@@ -59,15 +55,13 @@ def both() -> TxnRequest:
 async def test_a_txn_reads_one_revision_however_long_it_takes(caller: Caller) -> None:
     revision = caller.store.current_rev
     caller.begin_read(both())
-    caller.put(b"1999", b"new")
-    caller.put(b"2000", b"new")
+    put(caller.store, b"1999", value=b"new")
+    put(caller.store, b"2000", value=b"new")
     response = await caller.response()
     assert isinstance(response, TxnResponse)
     assert response.revision == revision
     first, second, third = response.responses
-    assert isinstance(first, RangeResponse)
-    assert isinstance(second, RangeResponse)
-    assert isinstance(third, RangeResponse)
+    assert all(isinstance(each, RangeResponse) for each in response.responses)
     assert first == third
     assert (first.count, first.revision, second.revision) == (KEYS, revision, revision)
     assert {kv.value for kv in [*first.kvs, *second.kvs]} == {b"old"}
@@ -79,7 +73,7 @@ async def test_a_compaction_between_slices_restarts_the_read(
 ) -> None:
     """A read of the current revision never fails as compacted."""
     caller.begin_read(request_)
-    caller.put(b"1999", b"new")
+    put(caller.store, b"1999", value=b"new")
     caller.store.compact(caller.store.current_rev)
     response = await caller.response()
     last = response if isinstance(response, RangeResponse) else response.responses[-1]
@@ -91,7 +85,7 @@ async def test_a_revision_that_is_compacted_meanwhile_is_gone(caller: Caller) ->
     caller.begin_read(
         RangeRequest(b"\0", b"\0", revision=caller.store.current_rev, serializable=True)
     )
-    caller.put(b"1999", b"new")
+    put(caller.store, b"1999", value=b"new")
     caller.store.compact(caller.store.current_rev)
     assert isinstance(await caller.response(), Compacted)
 

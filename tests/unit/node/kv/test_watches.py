@@ -17,6 +17,7 @@ from esker.node.kv import watches as watches_module
 from esker.node.kv.watches import Watches
 from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 from tests.memory_backend import MemoryBackend
+from tests.unit.mvcc.stores import put
 from tests.unit.node.watch_fixture import WatchBench
 from tests.unit.waiting import turns, until
 
@@ -34,12 +35,6 @@ class Counter:
     def flush(self) -> None:
         self.flushes += 1
         self.taken += len(self.subscription.stream.take())
-
-
-def put(store: Store, key: bytes = b"a") -> int:
-    txn = store.write()
-    txn.put(key, b"v")
-    return txn.end()
 
 
 def test_a_long_flush_yields_to_the_event_loop() -> None:
@@ -76,7 +71,7 @@ async def running(store: Store, **options: Any) -> AsyncIterator[Watches]:
 def filled(writes: int) -> Store:
     store = Store(MemoryBackend())
     for _ in range(writes):
-        put(store)
+        put(store, b"a")
     return store
 
 
@@ -105,7 +100,7 @@ async def test_waiting_for_an_event_after_a_revision() -> None:
         put(store, b"b")
         await asyncio.sleep(0)
         assert not later.done()
-        put(store)
+        put(store, b"a")
         assert (await asyncio.wait_for(later, 5)).revision == 6
         store.compact(5)
         with pytest.raises(Compacted):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import threading
-import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,14 +13,15 @@ from typing import Any
 import pytest
 
 from esker.mvcc.backend import META
-from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.api.errors import CopyFailed
 from esker.node.api.status import UNKNOWN, ErrorStatus, status_of
-from esker.node.apply.schema import CLUSTER, ORIGIN, STARTED_AT, TABLES, VERSIONS
+from esker.node.apply.schema import CLUSTER, ORIGIN, STARTED_AT, VERSIONS
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import Compactor
+from tests.unit.mvcc.backends import on_loop
+from tests.unit.mvcc.stores import put
 
 
 class Bench:
@@ -30,15 +30,8 @@ class Bench:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.copying, self.may_copy = asyncio.Event(), threading.Event()
-        self._loop = loop = asyncio.get_running_loop()
-        self.backend = LmdbBackend(
-            path,
-            tables=TABLES,
-            map_size=1 << 24,
-            post=loop.call_soon_threadsafe,
-            clock=time.monotonic,
-            hit=self._hit,
-        )
+        self._loop = asyncio.get_running_loop()
+        self.backend = on_loop(path, hit=self._hit)
         self.compactor = Compactor(
             self.backend, batch_rows=100, pause_seconds=0.01, histograms=Histograms(), hit=self._hit
         )
@@ -73,9 +66,7 @@ async def bench(tmp_path: Path) -> AsyncIterator[Bench]:
 async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Bench) -> None:
     store = Store(bench.backend)
     for index in range(1, 1001):
-        txn = store.write()
-        txn.put(b"key", bytes(1000))
-        txn.end()
+        put(store, b"key", value=bytes(1000))
         bench.backend.end_entries(index, 1)
     await bench.commit()
     before = bench.work.size().size

@@ -7,7 +7,6 @@ import os
 import shutil
 import sys
 import threading
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,13 +15,13 @@ import pytest
 
 from esker.bbolt.reader import BboltFile
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.api.errors import CopyFailed, TooManyRequests
-from esker.node.apply.schema import TABLES
 from esker.node.maintenance import snapshots
 from esker.node.maintenance.snapshots import SNAPSHOTS_MAX, Snapshots
 from tests.cluster.processes import children, unnamed_files
+from tests.unit.mvcc.backends import on_loop
+from tests.unit.mvcc.stores import put
 
 pytestmark = [
     pytest.mark.gate,
@@ -40,18 +39,8 @@ class Rig:
         self.may_copy.set()
         self.fatal: list[Exception] = []
         self._loop = asyncio.get_running_loop()
-        self.backend = LmdbBackend(
-            path,
-            tables=TABLES,
-            map_size=1 << 24,
-            post=self._loop.call_soon_threadsafe,
-            clock=time.monotonic,
-            on_fatal=self.fatal.append,
-            hit=self._hit,
-        )
-        txn = Store(self.backend).write()
-        txn.put(b"key", VALUE)
-        txn.end()
+        self.backend = on_loop(path, on_fatal=self.fatal.append, hit=self._hit)
+        put(Store(self.backend), b"key", value=VALUE)
         self.backend.end_entries(1, 1)
         self.snapshots = Snapshots(self.backend)
 

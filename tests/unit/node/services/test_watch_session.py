@@ -82,7 +82,7 @@ def test_a_watcher_ends_when_its_user_loses_the_permission() -> None:
     bench.put(b"a", b"b")
     bench.auth.may["ann"] = {b"b"}
     bench.auth.revision = 2
-    bench.sweep()
+    bench.watches.sweep()
     bench.run_loop()
     reason = f"rpc error: code = {NO_PERMISSION}"
     received = sink.results()
@@ -103,7 +103,7 @@ def test_turning_authentication_on_ends_watches_without_a_user() -> None:
     bench.run_loop()
     sink.results()
     bench.auth.enabled = True
-    bench.sweep()
+    bench.watches.sweep()
     bench.run_loop()
     reason = f"rpc error: code = {NO_TOKEN}"
     assert sink.results() == [{"at": 1, "canceled": True, "cancel_reason": reason}]
@@ -203,7 +203,7 @@ def test_the_permissions_of_very_many_watchers_are_checked_again_in_slices() -> 
     bench.auth.may["ann"] = {b"b"}
     bench.auth.revision = 2
     bench.step_seconds = 0.00002
-    bench.sweep()
+    bench.watches.sweep()
     bench.put(b"a")
     iterations = [(0, 0)]
     while bench.loop.soon:
@@ -243,9 +243,7 @@ class Bench(WatchBench):
         self.read()
         assert "created" in self.sink.results()[0]
         self.sink.full = False
-        txn = self.store.write()
-        txn.delete_range(b"a", b"b")
-        txn.end()
+        self.delete(b"a", b"b")
         self.run_loop()
 
     def read(self, times: int = 1) -> None:
@@ -291,7 +289,7 @@ def test_a_client_that_loses_the_permission_gets_no_more_fragments() -> None:
     bench = Bench(fragment=True)
     bench.auth.enabled = True
     bench.auth.revision = 2
-    bench.sweep()
+    bench.watches.sweep()
     bench.read(5)
     events, ended = bench.sink.results()
     assert len(events["events"]) == 2

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,9 +13,10 @@ import pytest
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.api.errors import AnalysisFailed, TooManyRequests
-from esker.node.apply.schema import TABLES
 from esker.node.space import reports as space_reports
 from esker.node.space.reports import WAITING_MAX, SpaceReports
+from tests.unit.mvcc.backends import on_loop
+from tests.unit.mvcc.stores import put
 
 pytestmark = pytest.mark.gate
 
@@ -26,14 +26,7 @@ class Member:
 
     def __init__(self, data_dir: Path) -> None:
         (data_dir / "member").mkdir()
-        loop = asyncio.get_running_loop()
-        self.backend = LmdbBackend(
-            data_dir / "member" / "backend",
-            tables=TABLES,
-            map_size=1 << 26,
-            post=loop.call_soon_threadsafe,
-            clock=time.monotonic,
-        )
+        self.backend = on_loop(data_dir / "member" / "backend")
         self.store = Store(self.backend)
         self.now = 1000.0
         self.reports = SpaceReports(
@@ -48,9 +41,7 @@ class Member:
 
     def put(self, key: bytes, times: int) -> None:
         for number in range(times):
-            txn = self.store.write()
-            txn.put(key, b"%d" % number)
-            txn.end()
+            put(self.store, key, value=b"%d" % number)
             self.index += 1
             self.backend.end_entries(self.index, 1)
 
