@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Iterator
 
 import click
 import pytest
@@ -44,15 +43,6 @@ def test_a_flag_that_the_command_lacks_is_not_ignored(capsys: pytest.CaptureFixt
     """Otherwise this would compact the live cluster, although the user has named a file."""
     assert run(["space", "--from", "old.db", "recover", "--yes"]) == 1
     assert "--from" in capsys.readouterr().err
-
-
-def commands(group: click.Group, *names: str) -> Iterator[tuple[str, ...]]:
-    yield names
-    context = click.Context(group)
-    for name in group.list_commands(context):
-        command = group.get_command(context, name)
-        if isinstance(command, click.Group):
-            yield from commands(command, *names, name)
 
 
 def test_help_lists_own_options_first(capsys: pytest.CaptureFixture[str]) -> None:

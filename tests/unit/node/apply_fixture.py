@@ -7,7 +7,13 @@ from collections.abc import Callable
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import MvccError
 from esker.node.api.errors import ApplyError
-from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
+from esker.node.api.messages import (
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.auth_store import AuthStore
@@ -131,3 +137,11 @@ def put_op(key: bytes, value: bytes = b"", **fields: int | bool) -> RequestOp:
 
 def txn_op(success: list[RequestOp], failure: list[RequestOp] | None = None) -> RequestOp:
     return RequestOp(request_txn=TxnRequest([], success, failure or []))
+
+
+def range_op(key: bytes, range_end: bytes = b"", **fields: int | bool) -> RequestOp:
+    return RequestOp(request_range=RangeRequest(key, range_end, **fields))  # type: ignore[arg-type]
+
+
+def delete_op(key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> RequestOp:
+    return RequestOp(request_delete_range=DeleteRangeRequest(key, range_end, prev_kv))

@@ -41,12 +41,12 @@ def switch_on(machine: Machine) -> None:
     done(machine, *ENABLE_AUTH)
 
 
+def new_user(name: str, *permissions: Permission) -> list[Request]:
+    """The requests that add a user with a role of the same name."""
+    user = [UserAddRequest(name, HASH), AuthRoleAddRequest(name)]
+    grants = [AuthRoleGrantPermissionRequest(name, each) for each in permissions]
+    return [*user, AuthUserGrantRoleRequest(name, name), *grants]
+
+
 def add_user(machine: Machine, name: str, *permissions: Permission) -> None:
-    """A user with a role of the same name."""
-    done(
-        machine,
-        UserAddRequest(name, HASH),
-        AuthRoleAddRequest(name),
-        AuthUserGrantRoleRequest(name, name),
-        *(AuthRoleGrantPermissionRequest(name, each) for each in permissions),
-    )
+    done(machine, *new_user(name, *permissions))

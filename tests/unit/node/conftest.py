@@ -7,6 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.unit.node.lone_member import LoneMember
+
 
 @pytest.fixture
 def no_collector() -> Iterator[None]:
@@ -18,3 +20,8 @@ def no_collector() -> Iterator[None]:
     gc.disable()
     yield
     gc.enable()
+
+
+@pytest.fixture
+async def member() -> LoneMember:
+    return LoneMember()

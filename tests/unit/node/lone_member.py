@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO, Self, TypeVar
 
 from esker.mvcc.backend import BackendSize
 from esker.node.api.errors import MemberNotFound, NotLeader
@@ -182,6 +182,13 @@ class LoneMember:
         self.parts.stop()
         await self.client_port.stop(0.0)
         assert self.driver.failed == []
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
 
     async def change(self, *requests: Request, caller: Identity = CLUSTER) -> None:
         """Apply requests that are not rejected."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
+import pytest
 import pytest_asyncio
 
+from tests.faulty_disk import FaultyDisk
 from tests.unit.raft.driver_fixture import Node, StartNode
 from tests.unit.raft.transport_fixture import Member, StartMember
 
@@ -43,3 +45,26 @@ async def start_node() -> AsyncIterator[StartNode]:
         node.wal.write()
         await node.driver.stop()
     assert [error for node in nodes for error in node.errors] == []
+
+
+@pytest_asyncio.fixture
+async def one(start_member: StartMember) -> Member:
+    return await start_member(1)
+
+
+@pytest_asyncio.fixture
+async def two(start_member: StartMember) -> Member:
+    return await start_member(2)
+
+
+@pytest_asyncio.fixture
+async def node(start_node: StartNode) -> Node:
+    return await start_node()
+
+
+@pytest.fixture
+def disk() -> FaultyDisk:
+    disk = FaultyDisk()
+    disk.make_dir("/member")
+    disk.sync_dir("/")
+    return disk

@@ -93,3 +93,16 @@ class Core:
 
 def of_type(messages: list[Message], kind: MessageType) -> list[Message]:
     return [message for message in messages if message.type == kind]
+
+
+def append(term: int, index: int, log_term: int, entries: list[Entry], commit: int = 0) -> Message:
+    return Message(
+        type=MessageType.APPEND,
+        to=1,
+        sender=2,
+        term=term,
+        index=index,
+        log_term=log_term,
+        entries=entries,
+        commit=commit,
+    )

@@ -16,6 +16,7 @@ from esker.raft.net.transport import CallFailed, MessageReceiver
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.wal import WalJob
 from tests.raft_status import Status, status_of
+from tests.unit.waiting import turns
 
 NEVER = 3600.0
 """Seconds per tick."""
@@ -58,7 +59,6 @@ class Machine:
         self.lines: list[bytes] = []
         self.batches: list[list[int]] = []
         self.index = 0
-        self.term = 0
         self.durable = 0
         self.conf_state = ConfState()
         self.slices = 0
@@ -105,7 +105,7 @@ class Machine:
 
     def _applied(self, entry: CommittedEntry) -> None:
         assert entry.index == self.index + 1, (entry.index, self.index)
-        self.index, self.term = entry.index, entry.term
+        self.index = entry.index
         self.on_apply(entry)
 
     def blocked(self, resume: Callable[[], None]) -> bool:
@@ -190,6 +190,11 @@ class Node:
     def receive(self, message: Message) -> None:
         """The transport hands in a message of another member."""
         self.transport.receiver.receive(message)
+
+    async def deliver(self, message: Message) -> None:
+        """Receive a message, and let the driver work."""
+        self.receive(message)
+        await turns(4)
 
     def tick(self) -> None:
         self.driver._tick(1)

@@ -24,7 +24,7 @@ from esker.node.api.messages import (
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.permissions import PermissionSet, permits
 from esker.node.apply.requests import KINDS, Request
-from tests.unit.node.apply_fixture import Machine, error_type, put_op, txn_op
+from tests.unit.node.apply_fixture import Machine, delete_op, error_type, put_op, range_op, txn_op
 from tests.unit.node.auth_fixture import (
     READ,
     READWRITE,
@@ -66,19 +66,11 @@ def allowed(machine: Machine, user: str, request: Request | RangeRequest) -> boo
     return True
 
 
-def read_op(key: bytes, range_end: bytes = b"") -> RequestOp:
-    return RequestOp(request_range=RangeRequest(key, range_end))
-
-
-def delete_op(key: bytes, range_end: bytes = b"", *, prev_kv: bool = False) -> RequestOp:
-    return RequestOp(request_delete_range=DeleteRangeRequest(key, range_end, prev_kv))
-
-
 FORBIDDEN: list[RequestOp] = [
     put_op(b"z"),
     put_op(b"w", prev_kv=True),
     put_op(b"w", lease=7),
-    read_op(b"w"),
+    range_op(b"w"),
     delete_op(b"r"),
     RequestOp(request_range=RangeRequest(b"z"), request_put=PutRequest(b"w")),
     delete_op(b"w", prev_kv=True),

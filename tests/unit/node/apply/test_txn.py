@@ -14,24 +14,14 @@ from esker.node.api.messages import (
     CompareTarget,
     DeleteRangeRequest,
     LeaseGrantRequest,
-    RangeRequest,
-    RequestOp,
     TxnRequest,
     TxnResponse,
 )
 from esker.node.apply.txn import is_read_only, is_serializable, read_txn_steps
-from tests.unit.node.apply_fixture import Machine, put_op, txn_op
+from tests.unit.node.apply_fixture import Machine, delete_op, put_op, range_op, txn_op
 
 EQUAL, GREATER, LESS, NOT_EQUAL = CompareResult
 VERSION, CREATE, MOD, VALUE, LEASE = CompareTarget
-
-
-def range_op(key: bytes, range_end: bytes = b"", **fields: int | bool) -> RequestOp:
-    return RequestOp(request_range=RangeRequest(key, range_end, **fields))  # type: ignore[arg-type]
-
-
-def delete_op(key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> RequestOp:
-    return RequestOp(request_delete_range=DeleteRangeRequest(key, range_end, prev_kv))
 
 
 @pytest.fixture

@@ -51,11 +51,6 @@ Sample = tuple[str, tuple[tuple[str, str], ...]]
 """The name of a sample, and its labels in alphabetical order."""
 
 
-@pytest.fixture
-async def member() -> LoneMember:
-    return LoneMember()
-
-
 def page_of(member: LoneMember) -> str:
     return render(member.parts, member.client_port.counters).decode()
 

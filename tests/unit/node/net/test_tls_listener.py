@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import uvloop
 
 from esker.node.config.settings import NodeConfig
 from esker.node.net.peer_sockets import TlsSockets, peer_sockets
@@ -29,12 +30,7 @@ from tests.unit.raft.transport_fixture import (
 )
 from tests.unit.waiting import eventually
 
-try:
-    import uvloop
-except ImportError:
-    uvloop = None
-
-LOOPS = [asyncio.new_event_loop] + ([uvloop.new_event_loop] if uvloop else [])
+LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 
 Run = Callable[..., None]
 

@@ -20,7 +20,6 @@ from esker.node.api.messages import (
     DeleteRangeRequest,
     LeaseGrantRequest,
     PutRequest,
-    RangeRequest,
     RequestOp,
     TxnRequest,
 )
@@ -28,7 +27,7 @@ from esker.node.apply.requests import Identity
 from esker.node.replication import admission
 from esker.node.replication.admission import Admission, Pacing, check_reach
 from esker.node.replication.quota import Quota
-from tests.unit.node.apply_fixture import Machine
+from tests.unit.node.apply_fixture import Machine, range_op
 
 EVERYTHING = b"\0", b"\0"
 KEYS = 50
@@ -121,10 +120,6 @@ def compare(key: bytes, range_end: bytes = b"") -> Compare:
     return Compare(target=CompareTarget.VERSION, key=key, range_end=range_end)
 
 
-def read(key: bytes, range_end: bytes, **fields: Any) -> RequestOp:
-    return RequestOp(request_range=RangeRequest(key, range_end, **fields))
-
-
 def allowed(machine: Machine, request: TxnRequest) -> bool:
     try:
         check_reach(machine.store, request)
@@ -143,7 +138,7 @@ def test_a_large_prefix_may_be_compared_and_then_read(monkeypatch: pytest.Monkey
     monkeypatch.setattr(admission, "REPEATED_KEYS_MAX", 0)
     machine = Machine()
     machine.put(b"a")
-    assert allowed(machine, TxnRequest([compare(*EVERYTHING)] * 2, [read(*EVERYTHING)]))
+    assert allowed(machine, TxnRequest([compare(*EVERYTHING)] * 2, [range_op(*EVERYTHING)]))
     assert not allowed(machine, TxnRequest([compare(*EVERYTHING)] * 9))
 
 
@@ -170,5 +165,5 @@ def test_the_path_that_looks_at_most_decides(machine: Machine) -> None:
 def test_a_range_counts_as_far_as_it_reads(
     machine: Machine, fields: dict[str, Any], may: bool
 ) -> None:
-    ranges = [read(*EVERYTHING, **fields)] * 2
+    ranges = [range_op(*EVERYTHING, **fields)] * 2
     assert allowed(machine, TxnRequest([compare(*EVERYTHING)], ranges)) == may

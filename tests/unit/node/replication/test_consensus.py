@@ -15,8 +15,7 @@ from esker.raft.core.errors import ProposalDropped
 from tests.unit.node.lone_member import LoneMember
 
 
-async def test_a_new_proposal_does_not_overtake_a_held_one() -> None:
-    member = LoneMember()
+async def test_a_new_proposal_does_not_overtake_a_held_one(member: LoneMember) -> None:
     consensus = member.parts.consensus
     responses: list[object] = []
     with patch.object(member.driver, "propose", side_effect=ProposalDropped("a transfer")):
@@ -29,9 +28,8 @@ async def test_a_new_proposal_does_not_overtake_a_held_one() -> None:
 
 @pytest.mark.parametrize(("backlog", "admitted"), [(5000, 3), (5001, 2), (10_000, 2), (10_001, 0)])
 async def test_revocations_are_admitted_behind_twice_the_backlog(
-    backlog: int, admitted: int
+    member: LoneMember, backlog: int, admitted: int
 ) -> None:
-    member = LoneMember()
     member.driver.commit_index = member.parts.replica.applied_index + backlog
     rejections: list[object] = []
     with patch.object(member.driver, "propose") as propose:
@@ -41,9 +39,10 @@ async def test_revocations_are_admitted_behind_twice_the_backlog(
     assert list(map(type, rejections)) == [TooManyRequests] * (3 - admitted)
 
 
-async def test_unapplied_requests_count_whatever_the_present_permissions() -> None:
+async def test_unapplied_requests_count_whatever_the_present_permissions(
+    member: LoneMember,
+) -> None:
     """An entry before them may grant the permission."""
-    member = LoneMember()
     consensus, auth = member.parts.consensus, member.parts.replica.applier.auth
     consensus.propose(LeaseRevokeRequest(7), lambda _: None, Identity("nobody", auth.revision))
     with patch.object(auth, "enabled", True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from esker.node.replication.read_index import LinearizableReads
+from tests.unit.node.server.connection_fixture import FakeLoop
 
 
 class Bench:
@@ -10,26 +11,22 @@ class Bench:
 
     def __init__(self) -> None:
         self.requests: list[int] = []
-        self.soon: list = []
+        self.loop = FakeLoop()
         self.index = 0
         self.time = 0.0
         self.reads = LinearizableReads(
             request_index=self.requests.append,
             applied=lambda: self.index,
-            call_soon=self.soon.append,
+            call_soon=self.loop.call_soon,
             now=lambda: self.time,
             timeout_seconds=7.0,
             first_token=100,
         )
 
-    def turn(self) -> None:
-        soon, self.soon[:] = list(self.soon), []
-        for call in soon:
-            call()
-
     def read(self) -> list:
         responses: list = []
         self.reads.wait(responses.append)
+        self.loop.run()
         return responses
 
     def sweep(self, seconds: float) -> None:
@@ -40,9 +37,7 @@ class Bench:
 def test_a_reader_that_comes_during_a_round_waits_for_the_next_one() -> None:
     bench = Bench()
     first = bench.read()
-    bench.turn()
     second = bench.read()
-    bench.turn()
     bench.reads.ready(101, 0)
     assert (first, second) == ([None], [])
     assert bench.requests == [101, 102]
@@ -53,7 +48,6 @@ def test_a_reader_that_comes_during_a_round_waits_for_the_next_one() -> None:
 def test_a_response_waits_until_its_index_is_applied() -> None:
     bench = Bench()
     responses = bench.read()
-    bench.turn()
     bench.reads.ready(101, 5)
     assert responses == []
     bench.index = 4
@@ -67,7 +61,6 @@ def test_a_response_waits_until_its_index_is_applied() -> None:
 def test_a_response_from_before_a_leader_change_is_dropped() -> None:
     bench = Bench()
     responses = bench.read()
-    bench.turn()
     bench.reads.leader_changed()
     bench.reads.ready(101, 0)
     assert responses == []
@@ -78,7 +71,6 @@ def test_a_response_from_before_a_leader_change_is_dropped() -> None:
 def test_a_silent_round_is_retried_under_a_new_token_and_either_may_complete_it() -> None:
     bench = Bench()
     responses = bench.read()
-    bench.turn()
     bench.sweep(0.6)
     assert bench.requests == [101, 102]
     bench.reads.ready(101, 0)
@@ -88,10 +80,8 @@ def test_a_silent_round_is_retried_under_a_new_token_and_either_may_complete_it(
 def test_a_late_duplicate_response_confirms_nobody_else() -> None:
     bench = Bench()
     bench.read()
-    bench.turn()
     bench.reads.ready(101, 0)
     second = bench.read()
-    bench.turn()
     bench.reads.ready(101, 0)
     assert second == []
 
@@ -99,7 +89,6 @@ def test_a_late_duplicate_response_confirms_nobody_else() -> None:
 def test_readers_waiting_for_apply_time_out_too() -> None:
     bench = Bench()
     responses = bench.read()
-    bench.turn()
     bench.reads.ready(101, 9)
     bench.sweep(8.0)
     assert isinstance(responses[0], TimeoutError)
@@ -108,10 +97,9 @@ def test_readers_waiting_for_apply_time_out_too() -> None:
 def test_stopping_fails_all_reads() -> None:
     bench = Bench()
     applying = bench.read()
-    bench.turn()
     bench.reads.ready(101, 9)
     pending = bench.read()
-    bench.turn()
-    gathering = bench.read()
+    gathering: list = []
+    bench.reads.wait(gathering.append)
     bench.reads.fail_all(RuntimeError("stopped"))
     assert [len(a) for a in (applying, pending, gathering)] == [1, 1, 1]

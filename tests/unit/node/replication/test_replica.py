@@ -26,11 +26,12 @@ from tests.unit.node.lone_member import LoneMember
 KEYS = 3 * keys_in_slice()
 
 
-async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn() -> None:
+async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn(
+    member: LoneMember,
+) -> None:
     """A hundred ranges over all keys may be more than fits into memory. That may end one member,
     but not all of them, and not when they start again.
     """
-    member = LoneMember()
     parts = member.parts
     everything = RequestOp(request_range=RangeRequest(b"\0", b"\0"))
     request = TxnRequest([], [put_op(b"k", b"v"), everything])
@@ -70,9 +71,10 @@ async def test_a_long_entry_takes_several_loop_iterations_and_is_one_revision() 
     assert parts.replica.backend.applied() == (index + 3, 2)
 
 
-async def test_a_change_of_the_configuration_is_committed_without_a_later_entry() -> None:
+async def test_a_change_of_the_configuration_is_committed_without_a_later_entry(
+    member: LoneMember,
+) -> None:
     """Hashes, copies and compactions wait for such a commit, also when no client writes."""
-    member = LoneMember()
     replica, committed = member.parts.replica, list[int]()
     entry = CommittedEntry(1, 2, b"", MemberChange(1, ChangeKind.ADD, Member(6, peerURLs=["u"])))
     replica.apply_conf_change(entry, lambda accepted: ConfState(voters=(5, 6)))

@@ -7,23 +7,12 @@ import pytest
 from esker.node.api import errors
 from esker.node.api.messages import (
     Compare,
-    DeleteRangeRequest,
-    RangeRequest,
     RequestOp,
     TxnRequest,
 )
 from esker.node.replication.validate import TXN_DEPTH_MAX
 from esker.node.replication.validate_txn import check_txn
-from tests.unit.node.apply_fixture import put_op, txn_op
-
-
-def delete_op(key: bytes, range_end: bytes = b"") -> RequestOp:
-    return RequestOp(request_delete_range=DeleteRangeRequest(key, range_end))
-
-
-def range_op(key: bytes, **fields: int) -> RequestOp:
-    return RequestOp(request_range=RangeRequest(key, **fields))  # type: ignore[arg-type]
-
+from tests.unit.node.apply_fixture import delete_op, put_op, range_op, txn_op
 
 # -- fields
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.unit.node.lone_member import LoneMember
+from tests.unit.node.server.grpc_wire import Wire
 from tests.unit.node.server.http_client import Client, started
 
 
@@ -15,11 +16,6 @@ async def client() -> AsyncIterator[Client]:
     client = await started()
     yield client
     await client.stop()
-
-
-@pytest.fixture
-async def member() -> LoneMember:
-    return LoneMember()
 
 
 @pytest.fixture(autouse=True)
@@ -32,3 +28,8 @@ def unlimited_time(monkeypatch: pytest.MonkeyPatch) -> None:
 def no_time(unlimited_time: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Make each piece of work use up a loop iteration."""
     monkeypatch.setattr("esker.node.runtime.scheduler.ITERATION_SECONDS", 0.0)
+
+
+@pytest.fixture
+async def wire(member: LoneMember) -> Wire:
+    return Wire(member)

@@ -10,7 +10,13 @@ from google.protobuf.json_format import MessageToDict
 
 from esker.node.api import messages as m
 from esker.node.codec import protobuf
-from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode, Kind, Setting, frame
+from esker.node.server.grpc.http2.frames import (
+    PREFACE,
+    ErrorCode,
+    Kind,
+    Setting,
+    frame,
+)
 from esker.node.server.grpc.request import literal
 from esker.node.server.sniffer import Sniffer
 from tests.grpc_client import split_frames
@@ -182,3 +188,9 @@ PUT = m.PutRequest(b"a", b"1")
 PUT_PATH = "etcdserverpb.KV/Put"
 RANGE_PATH = "etcdserverpb.KV/Range"
 WATCH_PATH = "etcdserverpb.Watch/Watch"
+MIB = 1 << 20
+CLOSED_WINDOWS = PREFACE + settings(INITIAL_WINDOW_SIZE=0)
+
+
+def watch(key: bytes, **options: Any) -> m.WatchRequest:
+    return m.WatchRequest(create_request=m.WatchCreateRequest(key, **options))

@@ -96,19 +96,19 @@ async def test_grpc_is_served_while_http_waits_for_the_import(
     monkeypatch.setattr(
         "esker.node.server.site.import_module", lambda name: gate.wait(10) and import_module(name)
     )
-    member = LoneMember()
-    await member.start()
-    over_http = asyncio.create_task(member.ask("/kv/range", {"key": "YQ=="}))
-    await until(lambda: member.client_port.http.clients.connections.open)
-    wire = Wire(member)
-    wire.send(call(1, PUT_PATH, PUT))
-    assert (await wire.headers())[-1]["grpc-status"] == "0"
-    connections = member.client_port.http.clients.connections
-    connections.sweep(connections.now + 2 * READ_TIMEOUT_SECONDS)  # The delay is not the client's.
-    assert not over_http.done()
-    gate.set()
-    assert (await over_http)[0] == 200
-    await member.stop()
+    async with LoneMember() as member:
+        over_http = asyncio.create_task(member.ask("/kv/range", {"key": "YQ=="}))
+        await until(lambda: member.client_port.http.clients.connections.open)
+        wire = Wire(member)
+        wire.send(call(1, PUT_PATH, PUT))
+        assert (await wire.headers())[-1]["grpc-status"] == "0"
+        connections = member.client_port.http.clients.connections
+        connections.sweep(
+            connections.now + 2 * READ_TIMEOUT_SECONDS
+        )  # The delay is not the client's.
+        assert not over_http.done()
+        gate.set()
+        assert (await over_http)[0] == 200
 
 
 # -- requests and responses

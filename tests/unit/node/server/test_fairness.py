@@ -45,11 +45,12 @@ def ended(frames: Iterable[Frame]) -> int:
     ],
     ids=["serializable", "linearizable", "range", "leases", "users"],
 )
-async def test_expensive_calls_are_spread_over_loop_iterations(path: str, message: object) -> None:
+async def test_expensive_calls_are_spread_over_loop_iterations(
+    member: LoneMember, path: str, message: object
+) -> None:
     """Here each piece of work uses up an iteration. If all calls ran in one, a thousand reads of
     a large value would cause an election.
     """
-    member = LoneMember()
     member.driver.confirms = False
     busy, other = Wire(member), Wire(member)
     busy.send(b"".join(call(stream, path, message) for stream in range(1, 101, 2)))
@@ -126,9 +127,10 @@ async def test_one_compressed_request_is_expanded_at_a_time() -> None:
     assert wire.site.calls.counters.received_bytes // 1_000_000 == 3
 
 
-async def test_a_connection_is_read_during_its_long_read(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_connection_is_read_during_its_long_read(
+    member: LoneMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Kubernetes renews its leases and cancels watches on the connection that lists its objects."""
-    member = LoneMember()
     await member.change(*[m.PutRequest(b"k%d" % number) for number in range(200)])
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 300)
     wire = Wire(member)
@@ -154,8 +156,9 @@ async def test_a_read_that_fails_after_its_wait_stops_the_member(
     assert member.driver.failed == [error] * 3
 
 
-async def test_long_lists_of_leases_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    member = LoneMember()
+async def test_long_lists_of_leases_wait_for_each_other(
+    member: LoneMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
     await member.change(*[m.LeaseGrantRequest(60, number) for number in range(1, 21)])
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 1000)
     monkeypatch.setattr("esker.node.services.lease.SLICE_BYTES", 300 << 20)  # Only one fits.

@@ -15,8 +15,10 @@ from esker.node.api.status import CANCELED, OK
 from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
+    CLOSED_WINDOWS,
     END_HEADERS,
     END_STREAM,
+    MIB,
     PUT,
     PUT_PATH,
     RANGE_PATH,
@@ -33,9 +35,7 @@ from tests.unit.node.server.grpc_wire import (
     window,
 )
 
-MIB = 1 << 20
 WATCH_ALL = m.WatchRequest(create_request=m.WatchCreateRequest(b"\0", b"\0"))
-CLOSED_WINDOWS = PREFACE + settings(INITIAL_WINDOW_SIZE=0)
 CANCEL = (8).to_bytes(4)
 
 
@@ -122,9 +122,8 @@ async def test_unread_responses_time_out(member: LoneMember) -> None:
     assert handled(wire, "KV/Range") == {OK: 0, CANCELED: 1}
 
 
-async def test_a_response_to_a_closed_connection_is_dropped(member: LoneMember) -> None:
+async def test_a_response_to_a_closed_connection_is_dropped(wire: Wire, member: LoneMember) -> None:
     """The response comes from inside apply, where an exception would stop the member."""
-    wire = Wire(member)
     wire.send(call(1, PUT_PATH, PUT))
     wire.transport.abort()
     assert await wire.read() == []
@@ -168,8 +167,7 @@ async def test_the_size_of_a_transaction_follows_max_txn_ops() -> None:
     assert await wire.status() == (0, "")
 
 
-async def test_a_client_that_ignores_the_window_of_a_stream(member: LoneMember) -> None:
-    wire = Wire(member)
+async def test_a_client_that_ignores_the_window_of_a_stream(wire: Wire) -> None:
     wire.send(begin(1, PUT_PATH), data(1, b""))
     for _ in range(2 * MIB // 16384 + 5):
         wire.send(frame(Kind.DATA, 0, 1, bytes(16384)))
@@ -181,27 +179,23 @@ async def test_a_client_that_ignores_the_window_of_a_stream(member: LoneMember) 
 # -- abuse
 
 
-def repeated(*frames: bytes, times: int) -> bytes:
-    return b"".join(frames) * times
-
-
 LARGE_FIELD = b"\x40\x01a\x7f\xa1\x1e" + bytes(4000)
 """A field of 4001 bytes that the client adds to its table. Later `\\xbe` stands for it."""
 CALM = "ENHANCE_YOUR_CALM"
 FLOODS = {
-    "pings": (repeated(frame(Kind.PING, 0, 0, bytes(8)), times=101), "too_many_pings"),
-    "settings": (repeated(settings(INITIAL_WINDOW_SIZE=9), times=101), "too many changes"),
-    "unknown frames": (repeated(frame(99, 0, 0), times=1001), "too many frames"),
+    "pings": (frame(Kind.PING, 0, 0, bytes(8)) * 101, "too_many_pings"),
+    "settings": (settings(INITIAL_WINDOW_SIZE=9) * 101, "too many changes"),
+    "unknown frames": (frame(99, 0, 0) * 1001, "too many frames"),
     "empty data": (
-        begin(1, WATCH_PATH) + repeated(frame(Kind.DATA, 0, 1), times=1001),
+        begin(1, WATCH_PATH) + frame(Kind.DATA, 0, 1) * 1001,
         "too many frames",
     ),
     "endless headers": (
-        frame(Kind.HEADERS, 0, 1) + repeated(frame(Kind.CONTINUATION, 0, 1), times=1001),
+        frame(Kind.HEADERS, 0, 1) + frame(Kind.CONTINUATION, 0, 1) * 1001,
         "too many frames",
     ),
     "large headers": (
-        frame(Kind.HEADERS, 0, 1) + repeated(frame(9, 0, 1, bytes(16384)), times=5),
+        frame(Kind.HEADERS, 0, 1) + frame(9, 0, 1, bytes(16384)) * 5,
         "too many headers",
     ),
     "header bomb": (
@@ -225,10 +219,9 @@ async def test_floods_end_their_connection(member: LoneMember, name: str) -> Non
 
 @pytest.mark.usefixtures("no_time")
 async def test_a_flood_ends_its_connection_also_if_the_member_needs_seconds_for_it(
-    member: LoneMember,
+    wire: Wire,
 ) -> None:
     """Many connections with floods share the member's time, so each flood is handled slowly."""
-    wire = Wire(member)
     wire.send(FLOODS["unknown frames"][0])
     while not wire.transport.ended:
         wire.sweep(1)
@@ -255,9 +248,8 @@ async def test_a_burst_of_cancellations_keeps_the_connection(member: LoneMember,
     assert member.parts.watches.store.status().streams == 0
 
 
-async def test_clients_may_ping_after_each_response(member: LoneMember) -> None:
+async def test_clients_may_ping_after_each_response(wire: Wire) -> None:
     """Go clients do so to measure the connection."""
-    wire = Wire(member)
     ping = frame(Kind.PING, 0, 0, bytes(8))
     for stream in range(1, 601, 2):
         wire.send(call(stream, PUT_PATH, PUT), window(0, 40) + ping)

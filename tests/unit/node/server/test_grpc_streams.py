@@ -19,6 +19,7 @@ from tests.unit.node.server.grpc_wire import (
     begin,
     data,
     settings,
+    watch,
 )
 from tests.unit.waiting import until
 
@@ -33,24 +34,6 @@ async def member() -> AsyncIterator[LoneMember]:
     history = asyncio.create_task(member.parts.watches.run())
     yield member
     history.cancel()
-
-
-def create(key: bytes = b"a", **options: Any) -> m.WatchRequest:
-    return m.WatchRequest(create_request=m.WatchCreateRequest(key, **options))
-
-
-class Watching:
-    """A watch stream of one client."""
-
-    def __init__(self, member: LoneMember, **headers: str | bytes) -> None:
-        self.wire = Wire(member)
-        self.wire.send(begin(1, WATCH_PATH, **headers))
-
-    async def ask(self, *requests: m.WatchRequest) -> list[dict[str, Any]]:
-        """Send requests, and return all new responses."""
-        for request in requests:
-            self.wire.send(data(1, request))
-        return await self.wire.responses(m.WatchResponse)
 
 
 # -- watches
@@ -100,7 +83,7 @@ async def test_an_open_stream_of_renewals_survives_an_election(member: LoneMembe
 @pytest.mark.parametrize(
     ("path", "message"),
     [
-        (WATCH_PATH, create()),
+        (WATCH_PATH, watch(b"a")),
         (KEEP_ALIVE_PATH, m.LeaseKeepAliveRequest(7)),
         ("v3electionpb.Election/Observe", m.LeaderRequest(b"election")),
     ],
@@ -122,11 +105,11 @@ async def test_a_stream_that_needs_a_leader_ends_after_a_long_time_without_one(
     assert await lenient.read() == []
 
 
-async def test_a_malformed_message_ends_its_stream(member: LoneMember) -> None:
-    watching = Watching(member)
-    await watching.ask(create())
-    watching.wire.send(data(1, b"\x0a\x05ab"))
-    trailers, reset = await watching.wire.read()
+async def test_a_malformed_message_ends_its_stream(wire: Wire) -> None:
+    wire.send(begin(1, WATCH_PATH), data(1, watch(b"a")))
+    await wire.read()
+    wire.send(data(1, b"\x0a\x05ab"))
+    trailers, reset = await wire.read()
     assert trailers.value == {
         "grpc-status": "13",
         "grpc-message": "grpc: failed to unmarshal the received message: unexpected EOF",

@@ -30,7 +30,7 @@ from tests.unit.node.server.grpc_wire import (
     window,
 )
 
-RESOURCE_EXHAUSTED, UNIMPLEMENTED, INTERNAL = 8, 12, 13
+INTERNAL = 13
 
 
 # -- the connection
@@ -101,8 +101,7 @@ async def test_errors_that_end_the_connection(member: LoneMember) -> None:
         (frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1) * 2, "STREAM_CLOSED"),
     ],
 )
-async def test_errors_that_end_one_stream(member: LoneMember, sent: bytes, code: str) -> None:
-    wire = Wire(member)
+async def test_errors_that_end_one_stream(wire: Wire, sent: bytes, code: str) -> None:
     wire.send(begin(1, WATCH_PATH), sent)
     assert wire.frames() == [Frame("RST_STREAM", 1, code)]
     wire.send(call(3, PUT_PATH, PUT))
@@ -126,8 +125,7 @@ async def test_a_request_in_many_frames(member: LoneMember) -> None:
     assert await wire.status() == (0, "")
 
 
-async def test_binary_metadata_may_be_joined_with_commas(member: LoneMember) -> None:
-    wire = Wire(member)
+async def test_binary_metadata_may_be_joined_with_commas(wire: Wire) -> None:
     wire.send(call(1, PUT_PATH, PUT, x_bin="YQ==,YWI, YWJj"))
     assert await wire.status() == (0, "")
 
@@ -168,8 +166,7 @@ async def test_rejected_headers(
         assert reset == ("RST_STREAM", stream, "NO_ERROR", 0)
 
 
-async def test_an_invalid_timeout_does_not_poison_the_header_cache(member: LoneMember) -> None:
-    wire = Wire(member)
+async def test_an_invalid_timeout_does_not_poison_the_header_cache(wire: Wire) -> None:
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, b"\x20" + block(head("a/B"))))
     codes = []
     for number, timeout in enumerate(["never", "5S", "x", "", "7S"]):
@@ -203,9 +200,8 @@ COMPRESSED = b"\1" + len(gzip.compress(b"", mtime=0)).to_bytes(4) + gzip.compres
     ],
 )
 async def test_the_messages_of_a_call(
-    member: LoneMember, body: bytes, encoding: str, code: int, text: str
+    wire: Wire, body: bytes, encoding: str, code: int, text: str
 ) -> None:
-    wire = Wire(member)
     wire.send(begin(1, PUT_PATH, grpc_encoding=encoding), frame(Kind.DATA, END_STREAM, 1, body))
     status = await wire.status()
     assert status[0] == code and status[1].startswith(text)
@@ -234,8 +230,7 @@ async def test_time_limits(member: LoneMember) -> None:
     assert [each.stream for each in await wire.read()] == [3, 3, 3]
 
 
-async def test_a_silent_client_gets_one_ping(member: LoneMember) -> None:
-    wire = Wire(member)
+async def test_a_silent_client_gets_one_ping(wire: Wire) -> None:
     wire.sweep(7199)
     assert wire.frames() == []
     for second in range(3):
@@ -252,9 +247,8 @@ async def test_zero_switches_the_pings_off(setting: str) -> None:
     assert (wire.frames(), wire.transport.closed) == ([], "")
 
 
-async def test_trailers_of_a_call_that_has_ended_are_ignored(member: LoneMember) -> None:
+async def test_trailers_of_a_call_that_has_ended_are_ignored(wire: Wire) -> None:
     """The client sent them before it saw the rejection. Its other calls must continue."""
-    wire = Wire(member)
     wire.send(begin(1, "no.Such/Method"))
     assert (await wire.status())[0] == 12
     wire.send(frame(Kind.HEADERS, END_HEADERS | END_STREAM, 1, block({"a": "b"})))

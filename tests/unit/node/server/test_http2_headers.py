@@ -55,8 +55,7 @@ MALFORMED = {
 }
 
 
-async def test_a_malformed_request_resets_only_its_stream() -> None:
-    member = LoneMember()
+async def test_a_malformed_request_resets_only_its_stream(member: LoneMember) -> None:
     for name, fields in MALFORMED.items():
         wire = Wire(member)
         for stream in (1, 3):
@@ -81,8 +80,7 @@ async def test_a_smaller_header_table_is_acknowledged_in_the_next_block() -> Non
     assert await wire.status() == (0, "")
 
 
-async def test_long_values_are_neither_echoed_nor_kept_as_labels() -> None:
-    wire = Wire(LoneMember())
+async def test_long_values_are_neither_echoed_nor_kept_as_labels(wire: Wire) -> None:
     long = block(head(PUT_PATH, content_type="application/grpc+" + "x" * 17_000))
     long += block({"client-api-version": "3" * 5000})
     wire.send(frame(Kind.HEADERS, 0, 1, long[:16000]))

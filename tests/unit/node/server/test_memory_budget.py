@@ -10,14 +10,16 @@ from typing import Any
 import pytest
 
 from esker.node.api import messages as m
-from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import CompactionRequest, PutRequest
 from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
 from esker.node.services.lease import LeaseService
+from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, post
 from tests.unit.node.server.grpc_wire import (
+    CLOSED_WINDOWS,
     END_STREAM,
+    MIB,
     PUT,
     PUT_PATH,
     RANGE_PATH,
@@ -28,13 +30,12 @@ from tests.unit.node.server.grpc_wire import (
     data,
     prefixed,
     settings,
+    watch,
     window,
 )
 from tests.unit.waiting import eventually
 
-MIB = 1 << 20
 LIMIT = 8 * MIB
-CLOSED_WINDOWS = PREFACE + settings(INITIAL_WINDOW_SIZE=0)
 OPEN_WINDOWS = settings(INITIAL_WINDOW_SIZE=1 << 30) + window(0, 1 << 30)
 
 
@@ -51,10 +52,6 @@ async def statuses(member: LoneMember, wire: Wire, count: int) -> list[str]:
             found += [each["grpc-status"] for each in await wire.headers() if "grpc-status" in each]
             assert member.parts.budget.used < LIMIT
     return found
-
-
-def watch(key: bytes, **options: Any) -> m.WatchRequest:
-    return m.WatchRequest(create_request=m.WatchCreateRequest(key, **options))
 
 
 # -- gRPC
@@ -167,8 +164,7 @@ async def test_overhead_beyond_the_budget_closes_the_heaviest_connection(kind: s
 async def test_anonymous_connections_are_closed_before_a_heavier_user(kind: str) -> None:
     member = LoneMember()
     member.parts.budget.limit = LIMIT // 8
-    root_role = m.AuthUserGrantRoleRequest("root", "root")
-    await member.change(UserAddRequest("root", b"hash"), root_role, m.AuthEnableRequest())
+    await member.change(*ENABLE_AUTH)
     root, token = Wire(member), await member.record_login("root")
     if kind == "calls":
         root.send(call(1, PUT_PATH, PUT, token=token))
@@ -186,8 +182,7 @@ async def test_anonymous_connections_are_closed_before_a_heavier_user(kind: str)
 
 async def test_anonymous_clients_cannot_take_every_connection() -> None:
     member = LoneMember()
-    root_role = m.AuthUserGrantRoleRequest("root", "root")
-    await member.change(UserAddRequest("root", b"hash"), root_role, m.AuthEnableRequest())
+    await member.change(*ENABLE_AUTH)
     token, users = await member.record_login("root"), []
     connections = Wire(member).protocol.connections
     connections.limit = 3
@@ -243,11 +238,9 @@ async def test_a_half_sent_stream_message_times_out() -> None:
 
 @pytest.fixture
 async def member(no_collector: None) -> AsyncIterator[LoneMember]:
-    member = LoneMember()
-    await member.start()
-    await member.change(*(PutRequest(b"k%02d" % n, bytes(500_000)) for n in range(40)))
-    yield member
-    await member.stop()
+    async with LoneMember() as member:
+        await member.change(*(PutRequest(b"k%02d" % n, bytes(500_000)) for n in range(40)))
+        yield member
 
 
 EVERYTHING = {"key": b64(b"k"), "range_end": b64(b"l")}

@@ -35,8 +35,7 @@ async def test_only_a_physical_compaction_waits_for_the_deletes(
     assert member.parts.replica.compactor.idle == physical
 
 
-async def test_a_learner_serves_only_its_status_ranges_and_snapshots() -> None:
-    member = LoneMember()
+async def test_a_learner_serves_only_its_status_ranges_and_snapshots(member: LoneMember) -> None:
     member.set_members(Member(MEMBER, isLearner=True), Member(6))
     for name, method in member.methods.items():
         if name in (

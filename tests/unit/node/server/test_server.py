@@ -18,30 +18,17 @@ import pytest
 import uvloop
 from h2.connection import H2Connection
 
-from esker.node.api.log_messages import UserAddRequest
-from esker.node.api.messages import (
-    AuthEnableRequest,
-    AuthUserGrantRoleRequest,
-)
 from esker.node.api.status import connection_limit
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, client_listener
 from esker.node.net.tls_listener import PENDING_SPARE
 from esker.node.server.refusals import REFUSALS_MAX
 from tests.cluster.certificates import Authority
+from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import get, post, put
 from tests.unit.node.server.http_client import Client, read_response, started
 from tests.unit.waiting import until
-
-
-def plain(path: str, body: Any) -> bytes:
-    return post(path, body)
-
-
-def last(path: str, body: Any) -> bytes:
-    return post(path, body, "Connection: close")
-
 
 SMUGGLED = [
     post("/v3/kv/put", {"key": "YQ=="}, "Content-Length: 3"),
@@ -262,10 +249,10 @@ def test_stop_does_not_wait_for_idle_connections_of_monitors(
         assert [each.recv(1) for each in runner.run(run())] == [b""] * 5
 
 
-async def test_silent_connections_do_not_displace_a_login(tls: tuple[Tls, ssl.SSLContext]) -> None:
-    member = LoneMember()
-    root_role = AuthUserGrantRoleRequest("root", "root")
-    await member.change(UserAddRequest("root", b"hash"), root_role, AuthEnableRequest())
+async def test_silent_connections_do_not_displace_a_login(
+    member: LoneMember, tls: tuple[Tls, ssl.SSLContext]
+) -> None:
+    await member.change(*ENABLE_AUTH)
     port = member.client_port
     port.http.clients.connections.limit = 5
     (address,) = await port.start(["https://127.0.0.1:0"], tls[0])

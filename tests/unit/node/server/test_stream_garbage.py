@@ -44,12 +44,10 @@ def parts() -> list[str]:
 )
 async def test_an_ended_stream_leaves_no_garbage(path: str, message: Any, more: Any) -> None:
     before = parts()
-    member = LoneMember()
-    await member.start()
-    await member.ask("/kv/put", {"key": "YQ=="})
-    status, response = await member.ask(path, message, **more)
-    assert status == 200 and "result" in response
-    await member.stop()
+    async with LoneMember() as member:
+        await member.ask("/kv/put", {"key": "YQ=="})
+        status, response = await member.ask(path, message, **more)
+        assert status == 200 and "result" in response
     assert parts() == before
 
 

@@ -311,19 +311,17 @@ async def test_a_flood_of_frames_yields_to_the_event_loop(
 ) -> None:
     """Empty frames cost the client almost nothing, so they must go through the scheduler."""
     monkeypatch.setattr("esker.node.runtime.scheduler.ITERATION_SECONDS", 0.0)
-    member = LoneMember()
-    await member.start()
-    reader, writer = await asyncio.open_connection(*member.address)
-    writer.write(UPGRADE.replace(b"echo", b"lease/keepalive"))
-    await soon(reader.readuntil(b"\r\n\r\n"))
-    writer.write(frame * 1000 + b"\x81\x82\0\0\0\0{}")
-    iterations = 0
-    while not member.client_port.counters.received_bytes:
-        iterations += 1
-        await asyncio.sleep(0)
-    assert iterations > 100
-    writer.close()
-    await member.stop()
+    async with LoneMember() as member:
+        reader, writer = await asyncio.open_connection(*member.address)
+        writer.write(UPGRADE.replace(b"echo", b"lease/keepalive"))
+        await soon(reader.readuntil(b"\r\n\r\n"))
+        writer.write(frame * 1000 + b"\x81\x82\0\0\0\0{}")
+        iterations = 0
+        while not member.client_port.counters.received_bytes:
+            iterations += 1
+            await asyncio.sleep(0)
+        assert iterations > 100
+        writer.close()
 
 
 async def test_a_websocket_is_not_read_while_its_client_does_not_read(streams: Streams) -> None:

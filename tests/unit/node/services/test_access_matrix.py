@@ -20,7 +20,6 @@ from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
-    AuthRoleAddRequest,
     AuthRoleGrantPermissionRequest,
     AuthUserGrantRoleRequest,
     LeaseGrantRequest,
@@ -32,7 +31,7 @@ from esker.node.api.messages import (
 )
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.apply.schema import TABLES
-from tests.unit.node.auth_fixture import HASH
+from tests.unit.node.auth_fixture import HASH, new_user
 from tests.unit.node.lone_member import LoneMember
 
 
@@ -208,12 +207,7 @@ async def guarded() -> AsyncIterator[LoneMember]:
     await member.change(UserAddRequest("root", HASH), AuthUserGrantRoleRequest("root", "root"))
     await member.change(UserAddRequest("plain", HASH))
     for role, types in ROLES.items():
-        await member.change(
-            UserAddRequest(role, HASH),
-            AuthRoleAddRequest(role),
-            *(AuthRoleGrantPermissionRequest(role, Permission(each, b"k", b"l")) for each in types),
-            AuthUserGrantRoleRequest(role, role),
-        )
+        await member.change(*new_user(role, *(Permission(each, b"k", b"l") for each in types)))
     # The same range is granted once: reading and writing it are two grants of two ranges.
     await member.change(
         AuthRoleGrantPermissionRequest("both", Permission(PermissionType.READ, b"k", b"kk")),

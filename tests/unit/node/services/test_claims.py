@@ -21,9 +21,7 @@ from esker.node.api.log_messages import UserAddRequest, UserChangePasswordReques
 from esker.node.api.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
-    AuthRoleAddRequest,
     AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest,
     AuthUserDeleteRequest,
     AuthUserGrantRoleRequest,
     CampaignRequest,
@@ -46,17 +44,12 @@ from esker.node.services.claims import Claims
 from esker.node.services.election import ElectionService
 from esker.node.services.kv import Kv
 from esker.node.services.lock import LockService
-from tests.unit.node.auth_fixture import HASH
+from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH, new_user
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.waiting import eventually, turns
 
 ITERATIONS = 12
 """More loop iterations than a claim takes."""
-
-
-def value_of(response: LeaderResponse) -> bytes:
-    assert response.kv is not None
-    return response.kv.value
 
 
 class Clients:
@@ -87,27 +80,18 @@ class Clients:
         return self.elections.observe(LeaderRequest(b"m"), caller)
 
 
-async def holder_and_waiter() -> tuple[LoneMember, LockResponse, asyncio.Task[LockResponse]]:
-    """Return a member where lease 7 holds the lock and lease 8 waits for it."""
-    member = LoneMember()
+async def test_a_client_stops_waiting_when_its_key_was_deleted(member: LoneMember) -> None:
     clients = Clients(member)
     await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
-    first = await clients.lock(7)
+    await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(8))
     await turns(ITERATIONS)
-    return member, first, waiting
-
-
-async def test_a_client_stops_waiting_when_its_key_was_deleted() -> None:
-    member, _, waiting = await holder_and_waiter()
-    clients = Clients(member)
     await clients.unlock(b"m/8")
     with pytest.raises(ClaimFailed, match="expired"):
         await asyncio.wait_for(waiting, 1)
 
 
-async def test_a_leader_that_names_no_lease_keeps_its_own() -> None:
-    member = LoneMember()
+async def test_a_leader_that_names_no_lease_keeps_its_own(member: LoneMember) -> None:
     clients = Clients(member)
     await member.change(LeaseGrantRequest(60, 7))
     leader = await clients.campaign(b"1")
@@ -116,11 +100,10 @@ async def test_a_leader_that_names_no_lease_keeps_its_own() -> None:
     assert (kv.value, kv.lease) == (b"2", 7)
 
 
-async def test_a_claim_without_a_key_is_rejected_before_the_log() -> None:
+async def test_a_claim_without_a_key_is_rejected_before_the_log(member: LoneMember) -> None:
     """A leader ignores forwarded requests that no member could apply, so there would be no
     response.
     """
-    member = LoneMember()
     await member.change(PutRequest(b"k", b"v"))
     before = member.driver.commit_index
     clients, leader = Clients(member), LeaderKey(b"m", rev=1)
@@ -172,8 +155,7 @@ async def test_a_waiter_leaves_nothing_when_it_leaves_or_the_member_stops(
 
 
 @pytest.mark.parametrize("path", ["/lock/lock", "/election/campaign", "/election/observe"])
-async def test_a_stopping_member_responds_to_waiting_clients(path: str) -> None:
-    member = LoneMember()
+async def test_a_stopping_member_responds_to_waiting_clients(member: LoneMember, path: str) -> None:
     await member.start()
     if path != "/election/observe":
         await Clients(member).lock(0)
@@ -193,7 +175,7 @@ PERMISSION = Permission(PermissionType.READWRITE, b"m/", b"m0")
 GONE = (
     AuthUserDeleteRequest("alice"),
     UserAddRequest("alice", HASH),
-    AuthUserGrantRoleRequest("alice", "m"),
+    AuthUserGrantRoleRequest("alice", "alice"),
 )
 """After these requests there is a new user alice with the same permissions."""
 
@@ -201,21 +183,14 @@ GONE = (
 async def guarded() -> LoneMember:
     """Authentication is on, and alice may claim `m`."""
     member = LoneMember()
-    await member.change(
-        *(UserAddRequest(name, HASH) for name in ("root", "alice")),
-        AuthRoleAddRequest("m"),
-        AuthRoleGrantPermissionRequest("m", PERMISSION),
-        AuthUserGrantRoleRequest("root", "root"),
-        AuthUserGrantRoleRequest("alice", "m"),
-        *(LeaseGrantRequest(60, number) for number in (7, 8)),
-        AuthEnableRequest(),
-    )
+    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
+    await member.change(*new_user("alice", PERMISSION), *ENABLE_AUTH)
     return member
 
 
 @pytest.mark.parametrize("lease", [8, 0])
 @pytest.mark.parametrize(
-    "change", [GONE, (UserChangePasswordRequest("alice", HASH),), (AuthRoleDeleteRequest("m"),)]
+    "change", [GONE, (UserChangePasswordRequest("alice", HASH),), (AuthRoleDeleteRequest("alice"),)]
 )
 async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     change: tuple[Request, ...], lease: int
@@ -234,7 +209,9 @@ async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     await member.stop()
 
 
-@pytest.mark.parametrize("change", [GONE, (AuthRoleDeleteRequest("m"),), (AuthEnableRequest(),)])
+@pytest.mark.parametrize(
+    "change", [GONE, (AuthRoleDeleteRequest("alice"),), (AuthEnableRequest(),)]
+)
 async def test_an_observer_without_permission_gets_no_more_values(
     change: tuple[Request, ...],
 ) -> None:
@@ -244,7 +221,7 @@ async def test_an_observer_without_permission_gets_no_more_values(
         await member.change(AuthDisableRequest())
     leader = await clients.campaign(b"one", CLUSTER)
     leaders = clients.observe(None if is_anonymous else caller)
-    assert value_of(await anext(leaders)) == b"one"
+    assert (await anext(leaders)).kv.value == b"one"
     await member.change(*change)
     following = asyncio.create_task(anext(leaders))
     await turns(ITERATIONS)

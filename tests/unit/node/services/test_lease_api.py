@@ -11,11 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from esker.node.api import errors
-from esker.node.api.log_messages import UserAddRequest
 from esker.node.api.messages import (
-    AuthRoleAddRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthUserGrantRoleRequest,
     EmptyMessage,
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -32,7 +28,7 @@ from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import RequestTasks
-from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH, READWRITE
+from tests.unit.node.auth_fixture import ENABLE_AUTH, READWRITE, new_user
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import until
 
@@ -54,13 +50,7 @@ async def member() -> LoneMember:
 
 async def log_in(member: LoneMember) -> tuple[Identity, str]:
     """Enable authentication. Returns the identity and token of alice, who may use only key a."""
-    await member.change(
-        UserAddRequest("alice", HASH),
-        AuthRoleAddRequest("a"),
-        AuthUserGrantRoleRequest("alice", "a"),
-        AuthRoleGrantPermissionRequest("a", Permission(READWRITE, b"a")),
-        *ENABLE_AUTH,
-    )
+    await member.change(*new_user("alice", Permission(READWRITE, b"a")), *ENABLE_AUTH)
     return Identity("alice", member.auth.revision), await member.record_login("alice")
 
 

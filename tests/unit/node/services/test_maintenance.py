@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import resource
 from collections.abc import AsyncIterator
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -20,7 +19,8 @@ from esker.node.api.messages import (
     Member,
     PutRequest,
 )
-from esker.node.services.maintenance import ALARMS_MAX, MaintenanceService
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.services.maintenance import ALARMS_MAX
 from esker.node.space.alarm import SpaceAlarm
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import turns, until
@@ -28,20 +28,18 @@ from tests.unit.waiting import turns, until
 
 async def test_the_number_of_raised_alarms_is_limited() -> None:
     """Each alarm makes later requests for alarms longer. They can still be cleared."""
-    member = LoneMember()
-    await member.start()
-    for number in range(1, ALARMS_MAX + 1):
-        await member.change(AlarmRequest(AlarmAction.ACTIVATE, number, AlarmType.NOSPACE))
-    alarm = {"memberID": "5000", "alarm": "NOSPACE"}
-    status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
-    assert (status, response["message"]) == (400, "etcdserver: 1000 alarms are already raised")
-    status, response = await member.ask("/maintenance/alarm", {"action": "GET"})
-    assert (status, len(response["alarms"])) == (200, ALARMS_MAX)
-    first = {"memberID": "1", "alarm": "NOSPACE"}
-    assert (await member.ask("/maintenance/alarm", {"action": "DEACTIVATE", **first}))[0] == 200
-    status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
-    assert (status, response["alarms"]) == (200, [alarm])
-    await member.stop()
+    async with LoneMember() as member:
+        for number in range(1, ALARMS_MAX + 1):
+            await member.change(AlarmRequest(AlarmAction.ACTIVATE, number, AlarmType.NOSPACE))
+        alarm = {"memberID": "5000", "alarm": "NOSPACE"}
+        status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
+        assert (status, response["message"]) == (400, "etcdserver: 1000 alarms are already raised")
+        status, response = await member.ask("/maintenance/alarm", {"action": "GET"})
+        assert (status, len(response["alarms"])) == (200, ALARMS_MAX)
+        first = {"memberID": "1", "alarm": "NOSPACE"}
+        assert (await member.ask("/maintenance/alarm", {"action": "DEACTIVATE", **first}))[0] == 200
+        status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
+        assert (status, response["alarms"]) == (200, [alarm])
 
 
 OTHER = 6
@@ -67,69 +65,14 @@ async def test_the_named_member_serves_the_request(target: int) -> None:
     await member.stop()
 
 
-class Defragmenting:
-    """A member whose database only notes the compacted revision at each defragmentation."""
-
-    def __init__(self) -> None:
-        self.member = LoneMember()
-        self.compacted: list[int] = []
-        parts = self.member.parts
-        database: Any = self
-        self.service = MaintenanceService(
-            parts.consensus,
-            parts.replica,
-            database,
-            parts.histograms,
-            parts.space_reports,
-            quota=parts.quota,
-        )
-
-    async def defragment(self) -> None:
-        self.compacted.append(self.member.parts.replica.store.compact_rev)
-
-
-async def test_a_lagging_member_applies_the_compaction_first() -> None:
-    bench = Defragmenting()
-    member = bench.member
-    await member.change(PutRequest(b"a", b"1"), PutRequest(b"a", b"2"))
-    member.driver.applies = False
-    member.parts.consensus.propose(CompactionRequest(3), lambda result: None)
-    defragmenting = asyncio.create_task(bench.service.defragment(EmptyMessage(), None))
-    await turns(10)
-    member.driver.resume()
-    await defragmenting
-    assert bench.compacted == [3]
-
-
-async def test_a_member_that_is_cut_off_from_its_leader_still_defragments(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("esker.node.services.maintenance.CATCH_UP_SECONDS", 0.01)
-    bench = Defragmenting()
-    bench.member.driver.confirms = False
-    await bench.service.defragment(EmptyMessage(), None)
-    assert len(bench.compacted) == 1
-
-
-async def test_a_member_without_a_leader_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    bench = Defragmenting()
-    bench.member.driver.leader = 0
-    consensus = bench.member.parts.consensus
-    monkeypatch.setattr(consensus, "linearizable", lambda done: pytest.fail("it waits"))
-    await bench.service.defragment(EmptyMessage(), None)
-    assert len(bench.compacted) == 1
-
-
 MIB, GIB = 1 << 20, 1 << 30
 PUT = {"key": "YQ==", "value": "YQ=="}
 
 
 @pytest.fixture
 async def member() -> AsyncIterator[LoneMember]:
-    member = LoneMember(quota_backend_bytes=4096)
-    await member.start()
-    yield member
-    await member.stop()
+    async with LoneMember(quota_backend_bytes=4096) as member:
+        yield member
 
 
 async def quota(member: LoneMember, **body: str) -> tuple[int, bool]:
@@ -157,11 +100,52 @@ async def test_the_quota_is_lowered_to_what_the_address_space_allows(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (16 * GIB, 16 * GIB))
-    member = LoneMember()
-    await member.start()
-    assert await quota(member) == (GIB, False)
-    assert "ulimit -v" in caplog.text
-    assert await quota(member, action="SET", quota=str(MIB)) == (MIB, True)
-    _, response = await member.ask("/maintenance/quota", {"action": "SET", "quota": str(4 * GIB)})
-    assert (response["quota"], response["lowered"]) == (str(GIB), True)
-    await member.stop()
+    async with LoneMember() as member:
+        assert await quota(member) == (GIB, False)
+        assert "ulimit -v" in caplog.text
+        assert await quota(member, action="SET", quota=str(MIB)) == (MIB, True)
+        _, response = await member.ask(
+            "/maintenance/quota", {"action": "SET", "quota": str(4 * GIB)}
+        )
+        assert (response["quota"], response["lowered"]) == (str(GIB), True)
+
+
+def defragment(member: LoneMember) -> asyncio.Task[int]:
+    """Call the RPC. The result is the compacted revision that the database found."""
+    found: list[int] = []
+    store = member.parts.replica.store
+    member.parts.database.defragment = AsyncMock(
+        side_effect=lambda: found.append(store.compact_rev)
+    )
+
+    async def call() -> int:
+        handler = member.methods["Maintenance/Defragment"].handler
+        await wait_for_result(lambda done: handler(EmptyMessage(), None, done))
+        (revision,) = found
+        return revision
+
+    return asyncio.create_task(call())
+
+
+async def test_a_lagging_member_applies_the_compaction_first(member: LoneMember) -> None:
+    await member.change(PutRequest(b"a", b"1"), PutRequest(b"a", b"2"))
+    member.driver.applies = False
+    member.parts.consensus.propose(CompactionRequest(3), lambda result: None)
+    defragmenting = defragment(member)
+    await turns(20)
+    member.driver.resume()
+    assert await defragmenting == 3
+
+
+async def test_a_member_that_is_cut_off_from_its_leader_still_defragments(
+    member: LoneMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("esker.node.services.maintenance.CATCH_UP_SECONDS", 0.01)
+    member.driver.confirms = False
+    await defragment(member)
+
+
+async def test_a_member_without_a_leader_does_not_wait(member: LoneMember) -> None:
+    member.driver.leader = 0
+    member.parts.consensus.linearizable = lambda done: pytest.fail("it waits")
+    await defragment(member)

@@ -23,6 +23,14 @@ def create(key: bytes = b"a", **fields: Any) -> WatchRequest:
     return request(create_request={"key": b64(key), **fields})
 
 
+def guarded() -> tuple[WatchBench, Any, FakeSink]:
+    """Authentication is on, and the session is that of ann, who may read a and b."""
+    bench = WatchBench()
+    bench.auth.enabled = True
+    bench.auth.may["ann"] = {b"a", b"b"}
+    return bench, *bench.session("ann")
+
+
 NO_PERMISSION = "PermissionDenied desc = etcdserver: permission denied"
 NO_TOKEN = "InvalidArgument desc = etcdserver: user name is empty"
 
@@ -71,10 +79,7 @@ def test_filters_and_previous_values() -> None:
 
 def test_a_watcher_ends_when_its_user_loses_the_permission() -> None:
     """Events that were in the queue at that moment are not sent."""
-    bench = WatchBench()
-    bench.auth.enabled = True
-    bench.auth.may["ann"] = {b"a", b"b"}
-    session, sink = bench.session("ann")
+    bench, session, sink = guarded()
     session.receive(create(b"a"))
     session.receive(create(b"b"))
     bench.run_loop()
@@ -111,10 +116,7 @@ def test_turning_authentication_on_ends_watches_without_a_user() -> None:
 
 
 def test_a_watch_ends_when_the_password_of_its_user_changes() -> None:
-    bench = WatchBench()
-    bench.auth.enabled = True
-    bench.auth.may["ann"] = {b"a"}
-    session, sink = bench.session("ann")
+    bench, session, sink = guarded()
     session.receive(create(b"a"))
     bench.auth.revision = 2
     bench.put(b"a")
@@ -135,10 +137,7 @@ def test_a_watch_ends_when_the_password_of_its_user_changes() -> None:
 @pytest.mark.parametrize("watch_id", [4, -1])
 def test_a_watcher_with_the_id_of_an_ended_one_needs_permission_too(watch_id: int) -> None:
     """The session gets all three requests before it sends the first response."""
-    bench = WatchBench()
-    bench.auth.enabled = True
-    bench.auth.may["ann"] = {b"a", b"b"}
-    session, sink = bench.session("ann")
+    bench, session, sink = guarded()
     session.receive(create(b"b", watch_id=watch_id))
     session.receive(request(cancel_request={"watch_id": watch_id}))
     session.receive(create(b"a", watch_id=watch_id))
@@ -183,10 +182,7 @@ def test_the_events_of_a_large_transaction_are_encoded_in_slices() -> None:
 
 def test_the_permissions_of_very_many_watchers_are_checked_again_in_slices() -> None:
     """No event is sent before all watchers are checked. Denied watchers end in slices, too."""
-    bench = WatchBench()
-    bench.auth.enabled = True
-    bench.auth.may["ann"] = {b"a", b"b"}
-    session, sink = bench.session("ann")
+    bench, session, sink = guarded()
     for number in range(10_000):
         session.receive(create(b"a" if number % 2 else b"b"))
     bench.run_loop()

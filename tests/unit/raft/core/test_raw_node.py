@@ -16,20 +16,7 @@ from esker.raft.core.errors import ConfChangeRejected, EntriesLost, ProposalDrop
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
 from tests.raft_status import status_of
-from tests.unit.raft.core_fixture import Core
-
-
-def append(term: int, index: int, log_term: int, entries: list[Entry], commit: int = 0) -> Message:
-    return Message(
-        type=MessageType.APPEND,
-        to=1,
-        sender=2,
-        term=term,
-        index=index,
-        log_term=log_term,
-        entries=entries,
-        commit=commit,
-    )
+from tests.unit.raft.core_fixture import Core, append
 
 
 @pytest.mark.parametrize(

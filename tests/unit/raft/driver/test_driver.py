@@ -17,6 +17,7 @@ from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.wal import WalFailed, WalJob
+from tests.unit.raft import core_fixture
 from tests.unit.raft.driver_fixture import (
     NEVER,
     Machine,
@@ -36,19 +37,10 @@ def types(transport: MemoryTransport) -> list[MessageType]:
     return sent
 
 
-def append(*entries: Entry, commit: int = 0, index: int | None = None) -> Message:
+def append(*entries: Entry, commit: int = 0, index: int = 0) -> Message:
     """An append from member 2, the leader of term 1."""
-    before = entries[0].index - 1 if entries else (index or 0)
-    return Message(
-        type=MessageType.APPEND,
-        to=1,
-        sender=2,
-        term=1,
-        index=before,
-        log_term=1 if before else 0,
-        entries=list(entries),
-        commit=commit,
-    )
+    before = entries[0].index - 1 if entries else index
+    return core_fixture.append(1, before, min(1, before), list(entries), commit)
 
 
 def line(index: int, data: bytes = b"x") -> Entry:
@@ -64,28 +56,22 @@ async def lead(start_node: StartNode, **options: object) -> Node:
         node.wal.write()
         await turns(4)
         for voter in (2, 3):
-            node.receive(Message(type=type_, to=1, sender=voter, term=1))
-        await turns(4)
+            await node.deliver(Message(type=type_, to=1, sender=voter, term=1))
     assert node.leads
     types(node.transport)
     return node
 
 
-def acknowledge(node: Node, index: int, sender: int = 2, *, eager: bool = False) -> None:
-    node.receive(
-        Message(
-            type=MessageType.APPEND_RESPONSE, to=1, sender=sender, term=1, index=index, eager=eager
-        )
-    )
+async def acknowledge(node: Node, index: int, sender: int = 2) -> None:
+    kind = MessageType.APPEND_RESPONSE
+    await node.deliver(Message(type=kind, to=1, sender=sender, term=1, index=index))
 
 
 # -- the order of writes and messages
 
 
-async def test_a_vote_is_sent_after_it_is_durable(start_node: StartNode) -> None:
-    node = await start_node()
-    node.receive(Message(type=MessageType.VOTE, to=1, sender=2, term=5))
-    await turns(4)
+async def test_a_vote_is_sent_after_it_is_durable(node: Node) -> None:
+    await node.deliver(Message(type=MessageType.VOTE, to=1, sender=2, term=5))
     assert node.wal.jobs == [(WalJob(HardState(5, 2, 0), [], None), True)]
     assert node.transport.sent == []
     node.wal.write()
@@ -93,12 +79,8 @@ async def test_a_vote_is_sent_after_it_is_durable(start_node: StartNode) -> None
     assert node.driver.term == 5
 
 
-async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
-    start_node: StartNode,
-) -> None:
-    node = await start_node()
-    node.receive(append(line(1), line(2), commit=2))
-    await turns(4)
+async def test_entries_are_acknowledged_and_applied_after_they_are_durable(node: Node) -> None:
+    await node.deliver(append(line(1), line(2), commit=2))
     (job, sync), *others = node.wal.jobs
     assert ([entry.index for entry in job.entries], sync, others) == ([1, 2], True, [])
     assert node.transport.sent == []
@@ -110,25 +92,17 @@ async def test_entries_are_acknowledged_and_applied_after_they_are_durable(
 
 
 @pytest.mark.parametrize("watched", [False, True])
-async def test_a_follower_says_whether_its_clients_watch(
-    start_node: StartNode, watched: bool
-) -> None:
-    node = await start_node()
+async def test_a_follower_says_whether_its_clients_watch(node: Node, watched: bool) -> None:
     node.machine.watched = watched
-    node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
-    await turns(4)
+    await node.deliver(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
     assert [message.eager for message in node.transport.sent] == [watched]
 
 
-async def test_responses_keep_the_order_of_the_writes(start_node: StartNode) -> None:
-    node = await start_node()
-    node.receive(append(line(1)))
-    await turns(4)
+async def test_responses_keep_the_order_of_the_writes(node: Node) -> None:
+    await node.deliver(append(line(1)))
     # This message brings nothing new, but its response covers an entry that is being written.
-    node.receive(append(line(1)))
-    await turns(4)
-    node.receive(append(line(2)))
-    await turns(4)
+    await node.deliver(append(line(1)))
+    await node.deliver(append(line(2)))
     assert node.transport.sent == []
     for expected in (1, 1, 2):
         node.wal.write(1)
@@ -148,9 +122,8 @@ async def test_a_leader_greets_a_member_that_is_connected_again(start_node: Star
 async def test_proposals_of_a_loop_iteration_are_one_batch(start_node: StartNode) -> None:
     node = await lead(start_node)
     node.wal.write()
-    acknowledge(node, 1)
-    acknowledge(node, 1, sender=3)
-    await turns(4)
+    await acknowledge(node, 1)
+    await acknowledge(node, 1, sender=3)
     jobs, batches = len(node.wal.jobs), node.transport.batches
     for number in range(100):
         node.driver.propose(b"line", number)
@@ -163,8 +136,7 @@ async def test_proposals_of_a_loop_iteration_are_one_batch(start_node: StartNode
 # -- proposals
 
 
-async def test_without_a_leader_proposals_are_dropped_immediately(start_node: StartNode) -> None:
-    node = await start_node()
+async def test_without_a_leader_proposals_are_dropped_immediately(node: Node) -> None:
     with pytest.raises(ProposalDropped):
         node.driver.propose(b"line", 1)
     with pytest.raises(ProposalDropped):
@@ -184,8 +156,7 @@ async def test_a_second_configuration_change_is_dropped(start_node: StartNode) -
     """It would become an empty entry, and its proposer would wait forever."""
     node = await lead(start_node)
     node.wal.write()
-    acknowledge(node, 1)
-    await turns(4)
+    await acknowledge(node, 1)
     node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
     with pytest.raises(ProposalDropped):
         node.driver.propose_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 5))
@@ -193,8 +164,7 @@ async def test_a_second_configuration_change_is_dropped(start_node: StartNode) -
 
 async def test_forwarded_batches_fit_into_a_message(start_node: StartNode) -> None:
     node = await start_node(max_message_bytes=1000)
-    node.receive(append(line(1)))
-    await turns(4)
+    await node.deliver(append(line(1)))
     node.wal.write()
     types(node.transport)
     for size in (400, 400, 400, 3000, 10):
@@ -224,19 +194,16 @@ async def test_a_message_with_an_unreadable_proposal_is_rejected_as_a_whole(
     node.wal.write()
     good = Entry(0, 0, EntryType.NORMAL, b"good")
     last = node.status().last_index
-    node.receive(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good, entry]))
-    await turns(4)
+    await node.deliver(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good, entry]))
     assert node.status().last_index == last
-    node.receive(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good]))
-    await turns(4)
+    await node.deliver(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[good]))
     assert node.status().last_index == last + 1
 
 
 # -- applying
 
 
-async def test_configuration_changes_are_applied_alone(start_node: StartNode) -> None:
-    node = await start_node()
+async def test_configuration_changes_are_applied_alone(node: Node) -> None:
     change = encode_conf_change(ConfChange(ConfChangeType.ADD_LEARNER, 4))
     bad = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 0))
     entries = [
@@ -246,27 +213,22 @@ async def test_configuration_changes_are_applied_alone(start_node: StartNode) ->
         line(4),
         Entry(1, 5, EntryType.CONF_CHANGE, bad),
     ]
-    node.receive(append(*entries, commit=5))
-    await turns(4)
+    await node.deliver(append(*entries, commit=5))
     node.wal.write()
     assert node.machine.batches == [[1], [2], [3, 4], [5]]
     assert node.machine.lines == [b"x", b"x", b"x", b"rejected"]
     assert node.driver.conf_state == ConfState(voters=(1, 2, 3), learners=(4,))
 
 
-async def test_a_configuration_waits_until_its_commit_is_durable(start_node: StartNode) -> None:
+async def test_a_configuration_waits_until_its_commit_is_durable(node: Node) -> None:
     """In all other cases a commit index alone is not written."""
-    node = await start_node()
     change = encode_conf_change(ConfChange(ConfChangeType.REMOVE, 3))
-    node.receive(append(line(1), Entry(1, 2, EntryType.CONF_CHANGE, change), line(3)))
-    await turns(4)
+    await node.deliver(append(line(1), Entry(1, 2, EntryType.CONF_CHANGE, change), line(3)))
     node.wal.write()
-    node.receive(append(index=3, commit=3))
-    await turns(4)
+    await node.deliver(append(index=3, commit=3))
     assert node.machine.batches == [[1]]
     assert node.wal.jobs[1:] == [(WalJob(HardState(1, 0, 3)), True)]
-    node.receive(append(index=3, commit=3))
-    await turns(4)
+    await node.deliver(append(index=3, commit=3))
     assert [job.hard_state for job, _ in node.wal.jobs[2:]] == [None], "it is requested once"
     node.wal.write()
     await turns(4)
@@ -276,15 +238,13 @@ async def test_a_configuration_waits_until_its_commit_is_durable(start_node: Sta
 # -- failure
 
 
-async def test_broken_machine_silences_the_driver_once(start_node: StartNode) -> None:
-    node = await start_node()
+async def test_broken_machine_silences_the_driver_once(node: Node) -> None:
 
     def burst(entry: Entry) -> None:
         raise RuntimeError("cannot apply")
 
     node.machine.on_apply = burst
-    node.receive(append(line(1), commit=1))
-    await turns(4)
+    await node.deliver(append(line(1), commit=1))
     types(node.transport)
     node.wal.write()
     node.receive(append(line(2), commit=2))
@@ -307,8 +267,7 @@ async def test_after_a_failure_of_the_wal_no_message_is_sent(
         node.driver.fail(error)
     types(node.transport)
     node.wal.write()
-    acknowledge(node, 1)
-    await turns(4)
+    await acknowledge(node, 1)
     assert node.transport.sent == []
     assert [type(error) for error in node.errors] == [WalFailed]
     assert "raft stops: no space left" in caplog.text
@@ -346,8 +305,7 @@ async def test_machine_without_its_entries_is_rejected(applied: int) -> None:
 # -- the clock
 
 
-async def test_a_member_campaigns_early_only_if_it_reaches_a_quorum(start_node: StartNode) -> None:
-    node = await start_node()
+async def test_a_member_campaigns_early_only_if_it_reaches_a_quorum(node: Node) -> None:
     for reached, expected in (({}, []), ({3: 0.0}, [MessageType.PRE_VOTE] * 2)):
         node.transport.since = reached
         for _ in range(3):
@@ -357,10 +315,8 @@ async def test_a_member_campaigns_early_only_if_it_reaches_a_quorum(start_node: 
         assert types(node.transport) == expected
 
 
-async def test_a_leader_that_is_gone_is_replaced_within_a_tick(start_node: StartNode) -> None:
-    node = await start_node()
-    node.receive(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
-    await turns(4)
+async def test_a_leader_that_is_gone_is_replaced_within_a_tick(node: Node) -> None:
+    await node.deliver(Message(type=MessageType.HEARTBEAT, to=1, sender=2, term=1))
     node.transport.receiver.gone(2)
     node.tick()
     await turns(4)
@@ -372,12 +328,10 @@ async def test_a_leader_that_is_gone_is_replaced_within_a_tick(start_node: Start
 async def test_leader_with_a_stalled_disk_hands_over(start_node: StartNode) -> None:
     node = await lead(start_node)
     node.wal.write()
-    acknowledge(node, 1, sender=3)
-    await turns(4)
+    await acknowledge(node, 1, sender=3)
     node.driver.propose(b"line", 1)
     await turns(4)
-    acknowledge(node, 2, sender=3)
-    await turns(4)
+    await acknowledge(node, 2, sender=3)
     types(node.transport)
     node.transport.since = {2: 20.0, 3: 10.0}
     assert node.driver.successor() == 3
@@ -392,8 +346,7 @@ async def test_leader_with_a_stalled_disk_hands_over(start_node: StartNode) -> N
 
 
 async def apply_lines(node: Node, first: int, last: int) -> None:
-    node.receive(append(*[line(i, b"%d" % i) for i in range(first, last + 1)], commit=last))
-    await turns(4)
+    await node.deliver(append(*[line(i, b"%d" % i) for i in range(first, last + 1)], commit=last))
     node.wal.write()
     assert node.machine.index == last
 

@@ -28,8 +28,7 @@ from tests.unit.raft.transport_fixture import (
 from tests.unit.waiting import eventually
 
 
-async def test_snapshot_arrives_whole_before_its_message(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_snapshot_arrives_whole_before_its_message(one: Member, two: Member) -> None:
     await one.connected(two)
     source = Source(bytes(range(256)) * 4096 + b"tail")
     one.transport.send_snapshot(snapshot_message(), source)
@@ -42,8 +41,7 @@ async def test_snapshot_arrives_whole_before_its_message(start_member: StartMemb
 
 
 @pytest.mark.parametrize("fault", ["no room", "disk full", "source breaks", "no peer"])
-async def test_failed_snapshots_leave_nothing(start_member: StartMember, fault: str) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_failed_snapshots_leave_nothing(one: Member, two: Member, fault: str) -> None:
     await one.connected(two)
     two.recorder.no_room = fault == "no room"
     two.recorder.disk_full = fault == "disk full"
@@ -94,9 +92,8 @@ END = pack_frame(FrameType.SNAPSHOT_END, hashlib.sha256(b"data").digest())
     ],
 )
 async def test_broken_snapshot_streams(
-    start_member: StartMember, frames: tuple[bytes, ...], words: bytes
+    two: Member, frames: tuple[bytes, ...], words: bytes
 ) -> None:
-    two = await start_member(2)
     result = await raw_snapshot(two, *frames)
     assert result[:1] == b"\0"
     assert words in result
@@ -107,9 +104,8 @@ async def test_broken_snapshot_streams(
 
 
 async def test_a_member_receives_one_snapshot_at_a_time_from_each_peer(
-    start_member: StartMember,
+    one: Member, two: Member
 ) -> None:
-    one, two = await start_member(1), await start_member(2)
     await one.connected(two)
     _, writer = await greeted(two, SNAPSHOT, then=header(4))
     await eventually(lambda: two.recorder.sinks)
@@ -124,8 +120,7 @@ async def test_a_member_receives_one_snapshot_at_a_time_from_each_peer(
     assert one.recorder.results[1] == (2, True)
 
 
-async def test_stop_ends_a_snapshot_in_progress(start_member: StartMember) -> None:
-    two = await start_member(2)
+async def test_stop_ends_a_snapshot_in_progress(two: Member) -> None:
     _, writer = await greeted(two, SNAPSHOT, then=header(4) + CHUNK)
     await eventually(lambda: two.recorder.sinks)
     await two.transport.stop()

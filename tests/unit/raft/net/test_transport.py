@@ -64,9 +64,8 @@ async def test_messages_arrive_in_order_and_are_counted(start_member: StartMembe
 
 
 async def test_messages_without_a_connection_are_dropped_and_reported_once(
-    start_member: StartMember,
+    one: Member, two: Member
 ) -> None:
-    one, two = await start_member(1), await start_member(2)
     url = two.url
     await two.transport.stop()
     one.dial(2, url)
@@ -126,8 +125,7 @@ async def test_a_message_that_is_too_long_is_dropped(
 # -- connections
 
 
-async def test_a_lost_connection_is_reported_and_opened_again(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_a_lost_connection_is_reported_and_opened_again(one: Member, two: Member) -> None:
     await one.connected(two)
     since = one.transport.active_since(2)
     two.break_connections()
@@ -247,11 +245,8 @@ async def test_there_is_a_pause_after_a_connection_that_broke_immediately(
     assert one.transport.counters[2].connections_lost == 1
 
 
-async def test_a_member_is_not_gone_while_its_own_stream_is_open(
-    start_member: StartMember,
-) -> None:
+async def test_a_member_is_not_gone_while_its_own_stream_is_open(one: Member, two: Member) -> None:
     """A closed listener, or a firewall in one direction, is not the end of a process."""
-    one, two = await start_member(1), await start_member(2)
     await one.connected(two)
     await two.connected(one)
     for listener in two.transport._listeners:
@@ -281,8 +276,7 @@ async def test_an_open_stream_stays_when_the_member_gets_other_urls(
     assert one.transport.active_since(2) == since
 
 
-async def test_connections_with_a_removed_member_are_closed(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_connections_with_a_removed_member_are_closed(one: Member, two: Member) -> None:
     await one.connected(two)
     await two.connected(one)
     two.roster.known.discard(1)
@@ -371,10 +365,9 @@ async def test_an_old_reply_is_rejected(
 
 @pytest.mark.parametrize("connecting", [1, 2])
 async def test_a_member_that_describes_another_cluster_is_rejected(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture, connecting: int
+    one: Member, two: Member, caplog: pytest.LogCaptureFixture, connecting: int
 ) -> None:
     """Its ids may be those of a member. The side that notices it closes the connection."""
-    one, two = await start_member(1), await start_member(2)
     one.roster.description = two.roster.foreign = b"older"
     caller, other = (one, two) if connecting == 1 else (two, one)
     caller.dial(other.number, other.url)
@@ -386,10 +379,9 @@ async def test_a_member_that_describes_another_cluster_is_rejected(
 
 
 async def test_connections_end_when_a_member_describes_another_cluster(
-    start_member: StartMember,
+    one: Member, two: Member
 ) -> None:
     """Members of an older cluster with the same ids may be noticed only after some time."""
-    one, two = await start_member(1), await start_member(2)
     await one.connected(two)
     await two.connected(one)
     one.roster.description = two.roster.foreign = b"older"
@@ -402,10 +394,9 @@ async def test_connections_end_when_a_member_describes_another_cluster(
 
 
 async def test_a_member_of_another_version_is_rejected(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture
+    two: Member, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A member of version 1 sends 32 bytes, and finds the version at the same place."""
-    two = await start_member(2)
     reader, writer = await open_raw(two)
     writer.write(b"ESKR\x00\x01\x01\x00" + bytes(24))
     reply = await ends(reader)
@@ -429,9 +420,8 @@ async def test_both_sides_log_that_their_releases_are_too_far_apart(
 
 
 async def test_a_replayed_connection_is_rejected(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture
+    two: Member, caplog: pytest.LogCaptureFixture
 ) -> None:
-    two = await start_member(2)
     frame = pack_frame(FrameType.MESSAGE, encode_message(message(2)))
     recorded = hello().pack() + Confirmation(CHALLENGE, b"").pack() + frame
     reader, writer = await open_raw(two)
@@ -445,9 +435,8 @@ async def test_a_replayed_connection_is_rejected(
 
 @pytest.mark.parametrize("verdict", [Verdict.UNKNOWN_SENDER, Verdict.REMOVED_SENDER])
 async def test_nothing_is_read_after_the_handshake_of_a_rejected_caller(
-    start_member: StartMember, verdict: Verdict
+    two: Member, verdict: Verdict
 ) -> None:
-    two = await start_member(2)
     two.roster.known.discard(1)
     if verdict == Verdict.REMOVED_SENDER:
         two.roster.removed.add(1)
@@ -462,8 +451,7 @@ async def test_nothing_is_read_after_the_handshake_of_a_rejected_caller(
     writer.close()
 
 
-async def test_discovery_works_without_ids(start_member: StartMember) -> None:
-    two = await start_member(2)
+async def test_discovery_works_without_ids(two: Member) -> None:
     two.roster.description = b"the members"
     reader, writer = await open_raw(two)
     writer.write(Hello.discover().pack())
@@ -509,8 +497,7 @@ async def test_the_handshake_has_a_time_limit(
         writer.close()
 
 
-async def test_a_newer_stream_replaces_the_older(start_member: StartMember) -> None:
-    two = await start_member(2)
+async def test_a_newer_stream_replaces_the_older(two: Member) -> None:
     old_reader, old = await greeted(two)
     _, new = await greeted(two)
     assert await ends(old_reader) == b""
@@ -521,10 +508,9 @@ async def test_a_newer_stream_replaces_the_older(start_member: StartMember) -> N
 
 
 async def test_a_stream_stays_until_the_newer_one_has_finished_its_handshake(
-    start_member: StartMember,
+    one: Member, two: Member
 ) -> None:
     """The newer Hello may be a recording, or come from a member of an older cluster."""
-    one, two = await start_member(1), await start_member(2)
     two.roster.foreign = b"older"
     await one.connected(two)
     for right in (False, True):
@@ -550,9 +536,8 @@ async def test_a_stream_stays_until_the_newer_one_has_finished_its_handshake(
     ],
 )
 async def test_bytes_that_cannot_be_read_close_the_stream(
-    start_member: StartMember, caplog: pytest.LogCaptureFixture, frame: bytes, words: str
+    two: Member, caplog: pytest.LogCaptureFixture, frame: bytes, words: str
 ) -> None:
-    two = await start_member(2)
     good = pack_frame(FrameType.MESSAGE, encode_message(message(2, index=4)))
     reader, writer = await greeted(two, then=good + frame + good)
     assert await ends(reader) == b""
@@ -564,8 +549,7 @@ async def test_bytes_that_cannot_be_read_close_the_stream(
 # -- calls
 
 
-async def test_calls(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_calls(one: Member, two: Member) -> None:
     await one.connected(two)
     replies = await asyncio.gather(*[one.transport.call(2, 1, b"%d" % i) for i in range(20)])
     assert replies == [b"1:%d" % i for i in range(20)]
@@ -579,8 +563,7 @@ async def test_calls(start_member: StartMember) -> None:
         await one.transport.call(3, 1, b"")
 
 
-async def test_a_call_without_a_reply(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_a_call_without_a_reply(one: Member, two: Member) -> None:
     await one.connected(two)
     with pytest.raises(PeerUnavailable, match="timed out"):
         await one.transport.call(2, 2, b"", 0.01)
@@ -591,8 +574,7 @@ async def test_a_call_without_a_reply(start_member: StartMember) -> None:
         await waiting
 
 
-async def test_calls_in_progress_are_bounded(start_member: StartMember) -> None:
-    one, two = await start_member(1), await start_member(2)
+async def test_calls_in_progress_are_bounded(one: Member, two: Member) -> None:
     await one.connected(two)
     waiting = [asyncio.ensure_future(one.transport.call(2, 2, b"", 20)) for _ in range(33)]
     done, pending = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)

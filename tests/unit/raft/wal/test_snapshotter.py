@@ -15,14 +15,6 @@ PATH = "/member/snap"
 TEN = Snapshot(10, 3)
 
 
-@pytest.fixture
-def disk() -> FaultyDisk:
-    disk = FaultyDisk()
-    disk.make_dir("/member")
-    disk.sync_dir("/")
-    return disk
-
-
 def receive(snapshotter: Snapshotter, snapshot: Snapshot, *chunks: bytes) -> None:
     writer = snapshotter.begin(snapshot, sum(map(len, chunks)))
     for chunk in chunks:

@@ -34,11 +34,6 @@ class SlowWal(Wal):
         return super().append_jobs(jobs, sync=sync)
 
 
-@pytest.fixture
-def disk() -> FaultyDisk:
-    return FaultyDisk()
-
-
 def slow_wal(disk: FaultyDisk) -> SlowWal:
     wal = Wal.create(disk, PATH, b"", segment_bytes=4096, reserve_bytes=0)
     wal.__class__ = SlowWal

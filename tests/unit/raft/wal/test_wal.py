@@ -19,14 +19,6 @@ PATH = "/member/wal"
 SEGMENT_BYTES = 2048
 
 
-@pytest.fixture
-def disk() -> FaultyDisk:
-    disk = FaultyDisk()
-    disk.make_dir("/member")
-    disk.sync_dir("/")
-    return disk
-
-
 def create(disk: FaultyDisk, reserve_bytes: int = 0) -> Wal:
     return Wal.create(disk, PATH, b"meta", segment_bytes=SEGMENT_BYTES, reserve_bytes=reserve_bytes)
 
