@@ -1,4 +1,4 @@
-"""Entering and leaving a lock when the cluster is slow, or the caller is canceled."""
+"""Locks and leases when the cluster is slow or the caller is canceled, and their misuse."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from esker.client import Client, Unavailable, connect, leases
+from esker.client import Client, Unavailable, connect, leases, op
 from esker.client import messages as m
 from tests.unit.client.stub_server import HANG, Abort, StubServer
 from tests.unit.waiting import until
@@ -67,3 +67,27 @@ async def test_wait_bounds_an_entry_that_gets_no_response(
         with pytest.raises(Unavailable, match="in time"):
             async with asyncio.timeout(50), kv.lock("m", wait=0.1):
                 pytest.fail("the lock was never acquired")
+
+
+# -- mistakes in a transaction or a lease are reported before anything is sent
+
+
+def test_a_condition_has_no_truth_value() -> None:
+    with pytest.raises(TypeError, match=r"list it in txn\(when="):
+        op.txn(when=[op.exists("a") and op.value("b") == "c"])
+    with pytest.raises(TypeError, match="only the cluster can check"):
+        op.txn(when=[1 < op.version("a") < 5])
+
+
+async def test_a_lease_must_be_entered_before_it_is_used(kv: Client, server: StubServer) -> None:
+    with pytest.raises(TypeError, match="as lease"):
+        await kv.put("a", "b", lease=kv.lease(10))
+    assert server.calls == []
+
+
+@pytest.mark.parametrize("ttl", [0.5, "10"])
+async def test_a_ttl_is_in_whole_seconds(kv: Client, server: StubServer, ttl: int) -> None:
+    with pytest.raises(TypeError, match="whole number of seconds"):
+        async with kv.lock("m", ttl=ttl):
+            pytest.fail("the lock was never acquired")
+    assert server.calls == []

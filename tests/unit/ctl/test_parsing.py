@@ -1,15 +1,28 @@
-"""Flags in front of the command, and the help pages."""
+"""Flags in front of the command, the help pages, and the syntax of transactions."""
 
 from __future__ import annotations
 
+import io
 import subprocess
 import sys
+from typing import Any
 
 import click
 import pytest
 
+from esker.client.op import Condition
 from esker.ctl.__main__ import cli, run
+from esker.ctl.commands.kv import parse_request, txn
+from esker.ctl.options import Failure
 from esker.ctl.parsing import command_first
+from esker.ctl.txn_syntax import parse_compare, unquote
+from esker.node.api.messages import (
+    CompareResult,
+    CompareTarget,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+)
 
 REORDERED = [
     ("--data-dir D snapshot restore F", "snapshot restore --data-dir D F"),
@@ -58,3 +71,83 @@ def test_get_loads_no_other_command() -> None:
     loaded = done.stdout.split()
     assert [name for name in loaded if ".commands." in name] == ["esker.ctl.commands.kv"]
     assert not {"rich", "lmdb", "aiohttp"} & set(loaded)
+
+
+# -- the input of `eskerctl txn`
+
+
+UNQUOTED = [
+    ("plain", b"plain"),
+    (r"a\n\t\"\\", b'a\n\t"\\'),
+    (r"\x00\xff", b"\x00\xff"),
+    (r"\101", b"A"),
+    (r"\u20ac", "€".encode()),
+    ("grün", "grün".encode()),
+]
+
+
+@pytest.mark.parametrize(("text", "data"), UNQUOTED)
+def test_unquote(text: str, data: bytes) -> None:
+    assert unquote(text) == data
+
+
+COMPARES: list[tuple[str, dict[str, Any]]] = [
+    ('value("k") = "v"', {"target": "VALUE", "result": "EQUAL", "value": b"v"}),
+    ('val("k") != "a\\"b"', {"target": "VALUE", "result": "NOT_EQUAL", "value": b'a"b'}),
+    ('mod("k") > "0"', {"target": "MOD", "result": "GREATER", "mod_revision": 0}),
+    ('m("k") < "7"', {"target": "MOD", "result": "LESS", "mod_revision": 7}),
+    ('create("k") = "1"', {"target": "CREATE", "result": "EQUAL", "create_revision": 1}),
+    ('c("k")="1"', {"target": "CREATE", "result": "EQUAL", "create_revision": 1}),
+    ('  version( "k" ) = "2" ', {"target": "VERSION", "result": "EQUAL", "version": 2}),
+    ('lease("k") = "1f"', {"target": "LEASE", "result": "EQUAL", "lease": 31}),
+]
+
+
+@pytest.mark.parametrize(("line", "expected"), COMPARES)
+def test_compare(line: str, expected: dict[str, Any]) -> None:
+    named = {
+        "target": CompareTarget[expected["target"]],
+        "result": CompareResult[expected["result"]],
+    }
+    assert parse_compare(line) == Condition(key=b"k", **(expected | named))
+
+
+BAD = [
+    ("xx", "malformed comparison: xx"),
+    ('size("k") = "1"', 'malformed comparison: size("k") = "1" (unknown target size)'),
+    ('mod("k") >= "1"', 'malformed comparison: mod("k") >= "1"'),
+    ('mod("k") = "x"', 'invalid txn compare request: mod("k") = "x"'),
+]
+
+
+@pytest.mark.parametrize(("line", "message"), BAD)
+def test_bad_compare(line: str, message: str) -> None:
+    with pytest.raises(Failure) as caught:
+        parse_compare(line)
+    assert (caught.value.message, caught.value.exit_code) == (message, 3)
+
+
+def request(line: str) -> object:
+    with click.Context(txn):
+        return parse_request(line)
+
+
+def test_requests() -> None:
+    assert request("put \"my key\" 'a b' --lease=1f") == PutRequest(b"my key", b"a b", 31)
+    assert request("get k --prefix --limit 3") == RangeRequest(b"k", b"l", limit=3)
+    assert request("del a b --range --prev-kv") == DeleteRangeRequest(b"a", b"b", prev_kv=True)
+
+
+def test_a_person_must_confirm_that_two_keys_are_a_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    terminal = io.StringIO("n\ny\n")
+    terminal.isatty = lambda: True
+    monkeypatch.setattr("sys.stdin", terminal)
+    with pytest.raises(Failure, match="pass --range"):
+        request("del a z")
+    assert request("del a z") == DeleteRangeRequest(b"a", b"z")
+
+
+@pytest.mark.parametrize("line", ["", "touch k", "put", "put k", "get", "del a b c"])
+def test_bad_requests(line: str) -> None:
+    with pytest.raises(Failure):
+        request(line)

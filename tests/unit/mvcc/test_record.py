@@ -16,7 +16,11 @@ from esker.mvcc.record import (
     encode_tombstone,
     message_of,
 )
-from esker.mvcc.revision import row_key
+from esker.mvcc.revision import (
+    decode_row_key,
+    row_key,
+    tombstone_key,
+)
 from esker.node.codec.protobuf import writer
 from esker.node.storage.etcd_files.rows import EtcdKeyValue
 
@@ -58,3 +62,28 @@ def test_a_row_truncated_in_the_header_or_key_is_corruption(cut):
 def test_an_invalid_tombstone_is_corruption(row):
     with pytest.raises(CorruptionError):
         decode_tombstone(row)
+
+
+# -- row keys
+
+
+def test_bytes_of_a_row_key():
+    assert row_key(258, 3) == b"\0\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03"
+    assert tombstone_key(258, 3) == row_key(258, 3) + b"t"
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        b"",
+        row_key(1, 1)[:-1],
+        row_key(1, 1) + b"x",
+        tombstone_key(1, 1) + b"t",
+        row_key(1, 1).replace(b"_", b"-"),
+        b"\xff" + row_key(1, 1)[1:],
+        row_key(1, 1)[:9] + b"\xff" * 8,
+    ],
+)
+def test_other_keys_are_corruption(key):
+    with pytest.raises(CorruptionError):
+        decode_row_key(key)

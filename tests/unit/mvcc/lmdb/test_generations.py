@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import mmap
+import sys
 from pathlib import Path
 
 import pytest
@@ -9,7 +11,8 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.files import CONSISTENT_INDEX, encode_index
-from esker.mvcc.lmdb.generations import Generations
+from esker.mvcc.lmdb.generations import DATA, Generation, Generations
+from esker.mvcc.lmdb.removal import STEP_BYTES, Removal
 from tests.unit.mvcc.backends import names
 
 MAP_BYTES = 16 << 20
@@ -90,3 +93,42 @@ def test_a_database_that_cannot_be_reached_is_not_taken_for_missing(tmp_path: Pa
     (tmp_path / "00000002").symlink_to("00000002")
     with pytest.raises(OSError, match="symbolic links"):
         start(tmp_path)
+
+
+# -- an old generation is freed in steps, unless another reader could notice
+
+
+@pytest.fixture
+def generation(tmp_path: Path) -> Generation:
+    made = Generation(str(tmp_path / "old"), 1 << 24, ["key"])
+    with made.env.begin(write=True) as txn:
+        txn.put(b"key", b"x" * 4 * STEP_BYTES, db=made.tables["key"])
+    return made
+
+
+def remove(generation: Generation) -> int:
+    """Return the number of steps that the removal took."""
+    removal = Removal(generation)
+    assert not Path(generation.directory).exists()
+    return len(list(iter(removal.step, False)))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells whether a file is open")
+def test_a_file_is_freed_in_steps(generation: Generation) -> None:
+    assert remove(generation) == 4
+
+
+def test_a_reader_keeps_the_whole_file(generation: Generation) -> None:
+    path = Path(generation.directory, DATA)
+    content = path.read_bytes()
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+        assert remove(generation) == 0
+        assert mapped[:] == content
+
+
+def test_a_hard_linked_file_keeps_its_content(generation: Generation, tmp_path: Path) -> None:
+    backup = tmp_path / "backup"
+    backup.hardlink_to(Path(generation.directory, DATA))
+    content = backup.read_bytes()
+    remove(generation)
+    assert backup.read_bytes() == content

@@ -1,4 +1,4 @@
-"""The checks of the fields of a request."""
+"""The checks of a request before it is proposed."""
 
 from __future__ import annotations
 
@@ -20,13 +20,18 @@ from esker.node.api.messages import (
     AuthUserDeleteRequest,
     AuthUserGrantRoleRequest,
     AuthUserRevokeRoleRequest,
+    Compare,
     LeaseGrantRequest,
     Permission,
     PutRequest,
     RangeRequest,
+    RequestOp,
+    TxnRequest,
 )
 from esker.node.apply.requests import Request
-from esker.node.replication.validate import check
+from esker.node.replication.validate import TXN_DEPTH_MAX, check
+from esker.node.replication.validate_txn import check_txn
+from tests.unit.node.apply_fixture import delete_op, put_op, range_op, txn_op
 
 LONG = "n" * 256
 
@@ -69,3 +74,95 @@ def test_ranges(fields: dict[str, int]) -> None:
     check(RangeRequest(b"a", sort_order=2, sort_target=4, limit=-1))
     with pytest.raises(errors.InvalidSortOption):
         check(RangeRequest(b"a", **fields))  # type: ignore[arg-type]
+
+
+# -- transactions
+
+
+# -- fields
+
+BAD_TXNS: list[tuple[TxnRequest, type[Exception]]] = [
+    (TxnRequest([Compare(4, 0, b"a")]), errors.InvalidArgument),
+    (TxnRequest([Compare(0, 5, b"a")]), errors.InvalidArgument),
+    (TxnRequest(success=[RequestOp()]), errors.KeyNotFound),
+    (TxnRequest(success=[range_op(b"a", sort_order=3)]), errors.InvalidSortOption),
+    (TxnRequest(success=[txn_op([], [RequestOp()])]), errors.KeyNotFound),
+]
+
+
+@pytest.mark.parametrize(("request_", "error"), BAD_TXNS)
+def test_a_bad_field_is_rejected(request_: TxnRequest, error: type[Exception]) -> None:
+    with pytest.raises(error):
+        check_txn(request_, 128)
+
+
+# -- counts
+
+
+@pytest.mark.parametrize("member", ["compare", "success", "failure"])
+def test_each_list_may_hold_as_many_as_allowed(member: str) -> None:
+    item = Compare(key=b"a") if member == "compare" else range_op(b"a")
+    check_txn(TxnRequest(**{member: [item] * 3}), 3)  # type: ignore[arg-type]
+    with pytest.raises(errors.TooManyOps):
+        check_txn(TxnRequest(**{member: [item] * 4}), 3)  # type: ignore[arg-type]
+
+
+def test_a_nested_txn_may_use_the_operations_that_its_parent_leaves() -> None:
+    ops = [range_op(b"a")]
+    check_txn(TxnRequest(success=[txn_op(ops * 127)]), 128)
+    with pytest.raises(errors.TooManyOps):
+        check_txn(TxnRequest(success=[txn_op(ops * 128)]), 128)
+    with pytest.raises(errors.TooManyOps):
+        check_txn(TxnRequest([Compare(key=b"a")] * 2, [txn_op(ops * 127)]), 128)
+
+
+def nested(depth: int) -> TxnRequest:
+    request = TxnRequest()
+    for _ in range(depth - 1):
+        request = TxnRequest(success=[RequestOp(request_txn=request)])
+    return request
+
+
+def test_the_depth_is_limited_whatever_the_flag_says() -> None:
+    check_txn(nested(TXN_DEPTH_MAX), 10_000)
+    with pytest.raises(errors.TooManyOps):
+        check_txn(nested(TXN_DEPTH_MAX + 1), 10_000)
+
+
+# -- keys written twice
+
+TWICE: list[list[RequestOp]] = [
+    [delete_op(b"a", b"c"), put_op(b"b")],
+    [delete_op(b"b"), put_op(b"b")],
+    [put_op(b"a"), txn_op([put_op(b"a")])],
+    [txn_op([put_op(b"a")]), txn_op([], [put_op(b"a")])],
+    [delete_op(b"a", b"c"), txn_op([put_op(b"b")])],
+    [txn_op([delete_op(b"a", b"c")]), put_op(b"b")],
+    [txn_op([], [txn_op([delete_op(b"a", b"c")])]), put_op(b"b")],
+    [txn_op([delete_op(b"b")]), txn_op([put_op(b"b")])],
+]
+
+ONCE: list[list[RequestOp]] = [
+    [put_op(b"a"), put_op(b"b"), delete_op(b"c"), range_op(b"a")],
+    [delete_op(b"a", b"c"), put_op(b"c")],
+    [delete_op(b"a", b"d"), delete_op(b"b"), delete_op(b"a", b"\0")],
+    [delete_op(b"c", b"a"), put_op(b"b")],
+    [delete_op(b"a", b"\0"), put_op(b"b")],
+    [txn_op([put_op(b"a")]), txn_op([delete_op(b"a")])],
+    [txn_op([put_op(b"a")], [put_op(b"a")])],
+    [txn_op([put_op(b"a")], [delete_op(b"a")])],
+    [txn_op([delete_op(b"a")]), txn_op([delete_op(b"a")]), delete_op(b"a")],
+]
+
+
+@pytest.mark.parametrize("ops", TWICE)
+def test_a_key_written_twice_is_rejected_in_either_branch(ops: list[RequestOp]) -> None:
+    for request in (TxnRequest(success=ops), TxnRequest(failure=ops)):
+        with pytest.raises(errors.DuplicateKey):
+            check_txn(request, 128)
+
+
+@pytest.mark.parametrize("ops", ONCE)
+def test_only_one_branch_runs_and_deletes_may_overlap(ops: list[RequestOp]) -> None:
+    check_txn(TxnRequest(success=ops), 128)
+    check_txn(TxnRequest(success=ops, failure=ops), 128)

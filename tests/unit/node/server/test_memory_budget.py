@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
 
+from esker.mvcc.watch.watch_stream import WatchStream
+from esker.mvcc.watch.watcher import ResponseQueue
 from esker.node.api import messages as m
 from esker.node.api.messages import CompactionRequest, PutRequest
+from esker.node.server.grpc.call import GrpcCall
+from esker.node.server.grpc.connection import GrpcConnection
 from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
-from esker.node.services.lease import LeaseService
+from esker.node.server.streams import Stream
+from esker.node.services.lease import KeepAliveStream, LeaseService
+from esker.node.services.watch import WatchSession
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, post
@@ -322,3 +329,55 @@ async def test_an_unread_response_is_charged_in_full(member: LoneMember, large: 
         await eventually(lambda: counters.sent_bytes)
         assert counters.sent_bytes < 2 * MIB
         assert member.parts.budget.data > 13_000_000
+
+
+# -- the objects of a stream are freed when it ends
+# The collector looks at older objects so seldom (`node/runtime/interpreter.py`) that the remains of
+# some hundred thousand streams would pile up before.
+
+
+STREAM_PARTS = (
+    GrpcCall,
+    GrpcConnection,
+    Stream,
+    KeepAliveStream,
+    WatchSession,
+    WatchStream,
+    ResponseQueue,
+)
+
+
+def stream_parts() -> list[str]:
+    return [type(each).__name__ for each in gc.get_objects() if isinstance(each, STREAM_PARTS)]
+
+
+@pytest.mark.usefixtures("no_collector")
+@pytest.mark.parametrize("more", [{}, {"Connection": "close"}], ids=["open", "last"])
+@pytest.mark.parametrize(
+    ("path", "message"), [("/watch", {"create_request": {}}), ("/lease/keepalive", {"ID": 1})]
+)
+async def test_an_ended_stream_leaves_no_garbage(path: str, message: Any, more: Any) -> None:
+    before = stream_parts()
+    async with LoneMember() as member:
+        await member.ask("/kv/put", {"key": "YQ=="})
+        status, response = await member.ask(path, message, **more)
+        assert status == 200 and "result" in response
+    assert stream_parts() == before
+
+
+@pytest.mark.usefixtures("no_collector")
+async def test_grpc_calls_leave_no_garbage() -> None:
+    before = stream_parts()
+    member = LoneMember()
+    member.driver.confirms = False
+    wire = Wire(member)
+    create = m.WatchRequest(create_request=m.WatchCreateRequest(b"a"))
+    wire.send(begin(1, WATCH_PATH), data(1, create), call(3, PUT_PATH, PUT))
+    wire.send(call(5, PUT_PATH, b"\0"), begin(7, PUT_PATH, flags=1), begin(9, PUT_PATH))
+    wire.send(call(11, "etcdserverpb.KV/Range", m.RangeRequest(b"a"), grpc_timeout="1S"))
+    await wire.read()
+    wire.sweep(2)
+    wire.protocol.connection_lost(None)
+    wire.transport.protocol = None
+    await wire.read()
+    assert stream_parts() == before

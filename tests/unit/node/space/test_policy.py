@@ -6,9 +6,11 @@ from bisect import bisect_left
 
 import pytest
 
+from esker.node.api.messages import CompactionRequest, DeleteRangeRequest
 from esker.node.config.settings import FLOOR_MS
-from esker.node.space.meter import Usage
+from esker.node.space.meter import Usage, superseded_bytes
 from esker.node.space.policy import CHECK_MS, SAMPLES_PER_QUOTA, BySpace
+from tests.unit.node.apply_fixture import Machine
 
 MIB = 1 << 20
 QUOTA = 64 * MIB
@@ -157,3 +159,39 @@ def test_only_a_leader_compacts_and_only_after_the_rows_of_the_last_compaction_a
         database.policy.paused, database.idle = paused, idle
         database.run(1, puts_per_second=1)
     assert database.ages
+
+
+# -- the estimate of the history's size
+
+
+LATEST = 1 << 62
+
+
+def test_it_is_the_old_values_that_count() -> None:
+    machine = Machine()
+    for number in range(1000):
+        machine.put(b"small/%d" % number)
+    for key in (b"deleted", b"emptied", b"live"):
+        machine.put(key, bytes(100_000))
+    store = machine.store
+    assert superseded_bytes(store, after=0, until=LATEST) == 0
+    machine.apply(DeleteRangeRequest(b"deleted"))
+    deleted_at = store.current_rev
+    machine.put(b"emptied", b"")
+    machine.put(b"small/1", bytes(500_000))
+    assert superseded_bytes(store, after=0, until=LATEST) == pytest.approx(200_000, rel=0.01)
+    assert superseded_bytes(store, after=deleted_at, until=LATEST) == pytest.approx(
+        100_000, rel=0.01
+    )
+    machine.apply(CompactionRequest(deleted_at))
+    assert superseded_bytes(store, after=0, until=LATEST) == pytest.approx(100_000, rel=0.01)
+
+
+def test_many_changes_are_sampled() -> None:
+    machine = Machine()
+    for number in range(2000):
+        machine.put(b"%d" % number, bytes(10_000 * (number % 2)))
+    machine.apply(DeleteRangeRequest(b"\0", b"\0"))
+    assert superseded_bytes(machine.store, after=0, until=LATEST) == pytest.approx(
+        10_000_000, rel=0.2
+    )

@@ -12,9 +12,17 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.config import Config
-from esker.raft.core.errors import ConfChangeRejected, EntriesLost, ProposalDropped, StepRejected
+from esker.raft.core.errors import (
+    ConfChangeRejected,
+    Diverged,
+    EntriesLost,
+    ProposalDropped,
+    StepRejected,
+)
 from esker.raft.core.message import Message, MessageType
-from esker.raft.core.types import ConfState, Entry, HardState, Role, Snapshot
+from esker.raft.core.raw_node import RawNode
+from esker.raft.core.storage import MemoryStorage
+from esker.raft.core.types import ConfState, Entry, HardState, ReadState, Role, Snapshot
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core, append
 
@@ -199,3 +207,83 @@ def test_every_fault_of_a_config_is_named() -> None:
     config = Config(id=0, jitter=lambda ticks: 0, election_ticks=1, max_inflight=0, applied=-1)
     with pytest.raises(ValueError, match=r"id .*election_ticks .*max_inflight .*applied"):
         config.validate()
+
+
+# -- a log that contradicts the leader's in a way that only lost promises can explain
+
+
+def follower(commit: int = 4) -> Core:
+    core = Core(terms=(1, 3, 3, 3), hard_state=HardState(3, 0, commit))
+    core.finish()
+    return core
+
+
+@pytest.mark.parametrize(
+    ("index", "log_term", "entries", "commit"),
+    [
+        pytest.param(2, 3, [Entry(4, 3)], 4, id="replaces a committed entry"),
+        pytest.param(4, 4, [], 4, id="follows another entry"),
+        pytest.param(9, 2, [], 4, id="an older term at a later index"),
+        pytest.param(1, 1, [Entry(3, 2, 0, b"other")], 4, id="same term, other data"),
+        pytest.param(1, 1, [Entry(3, 2, 0, b"other")], 1, id="not known to be committed here"),
+    ],
+)
+def test_a_conflicting_append_stops_the_follower(
+    index: int, log_term: int, entries: list[Entry], commit: int
+) -> None:
+    core = follower(commit)
+    with pytest.raises(Diverged):
+        core.step(
+            MessageType.APPEND, 2, 4, index=index, log_term=log_term, entries=entries, commit=9
+        )
+    assert core.log_terms() == [1, 3, 3, 3]
+
+
+@pytest.mark.parametrize(("index", "term"), [(3, 4), (9, 2)])
+def test_a_conflicting_snapshot_stops_the_follower(index: int, term: int) -> None:
+    snapshot = Snapshot(index, term, ConfState(voters=(1, 2, 3)))
+    with pytest.raises(Diverged):
+        follower().step(MessageType.SNAPSHOT, 2, 4, snapshot=snapshot)
+
+
+def test_a_leader_whose_conflicting_entry_is_not_committed_gets_no_help_and_no_trust() -> None:
+    core = follower()
+    append = {"index": 2, "log_term": 3, "entries": [Entry(4, 3)], "commit": 2}
+    assert core.step(MessageType.APPEND, 2, 4, **append) == []
+    raft = core.node.raft
+    response = Message(type=MessageType.READ_INDEX_RESPONSE, to=1, sender=2, term=4, index=3)
+    core.node.step(response)
+    assert raft.read_states == []
+    (accepted,) = core.step(MessageType.APPEND, 3, 5, index=4, log_term=3, entries=[Entry(5, 5)])
+    assert (accepted.reject, accepted.index) == (False, 5)
+
+
+# -- reads after a restart, before a leader knows what is committed
+
+
+def test_the_only_voter_holds_reads_until_its_whole_log_is_committed_again() -> None:
+    """Only entries are synced, not commits. So the commit index on disk may be behind the one that
+    clients were told.
+    """
+    storage = MemoryStorage()
+    storage.apply_snapshot(Snapshot(1, 1, ConfState(voters=(1,))))
+    storage.append([Entry(2, 2, 0, b"acknowledged"), Entry(2, 3, 0, b"acknowledged, too")])
+    storage.set_hard_state(HardState(term=2, vote=1, commit=1))
+    node = RawNode(Config(id=1, jitter=lambda n: 0, applied=1), storage)
+    node.campaign()
+    node.read_index(7)
+    confirmed: list[ReadState] = []
+    for _ in range(10):
+        if not node.has_ready():
+            break
+        ready = node.ready()
+        storage.append(ready.entries)
+        confirmed += ready.read_states
+        if not confirmed:
+            node.read_index(8)
+        if ready.mark is not None:
+            node.appended(ready.mark)
+        if ready.committed:
+            node.applied(ready.committed[-1].index)
+    assert confirmed, "the reads were never confirmed"
+    assert min(read.index for read in confirmed) >= 3

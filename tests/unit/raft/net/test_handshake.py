@@ -1,10 +1,19 @@
-"""The handshake: the bytes of its messages, and every verdict."""
+"""The bytes of the handshake, every verdict, and the limit on the frames that follow."""
 
 from __future__ import annotations
+
+import struct
 
 import pytest
 
 from esker.raft.core.versions import OLDEST_PEER_VERSION
+from esker.raft.net.framing import (
+    FrameError,
+    FrameParser,
+    FrameType,
+    pack_frame,
+    unpack_head,
+)
 from esker.raft.net.handshake import (
     CHALLENGE_BYTES,
     DESCRIPTION_BYTES_MAX,
@@ -102,3 +111,20 @@ def test_challenges_are_new_each_time() -> None:
 )
 def test_verdicts(hello: Hello, verdict: Verdict) -> None:
     assert judge(ours(), hello) == verdict
+
+
+# -- frames
+
+
+@pytest.mark.parametrize("length", [0, 101, 0xFFFFFFFF])
+def test_bad_length_is_rejected_before_its_body_comes(length: int) -> None:
+    head = struct.pack(">IB", length, FrameType.MESSAGE)
+    with pytest.raises(FrameError):
+        list(FrameParser(100).feed(head))
+    with pytest.raises(FrameError):
+        unpack_head(head, 100)
+
+
+def test_longest_permitted_frame() -> None:
+    frame = pack_frame(FrameType.MESSAGE, bytes(99))
+    assert list(FrameParser(100).feed(frame)) == [(FrameType.MESSAGE, bytes(99))]

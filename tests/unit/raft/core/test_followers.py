@@ -1,4 +1,4 @@
-"""A leader may delay its appends to the followers that its last quorum did not need."""
+"""How a leader serves its followers. It may delay appends that its last quorum did not need."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import pytest
 
 from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.message import MessageType
+from esker.raft.core.progress import Progress
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core
 
@@ -56,3 +57,16 @@ def test_the_only_follower_that_is_left_is_not_spare() -> None:
     core.node.apply_conf_change(ConfChange(ConfChangeType.REMOVE, 2))
     core.node.propose([b"a"])
     assert served_immediately(core) == [3]
+
+
+# -- rejections
+
+
+def test_a_follower_that_has_lost_an_acknowledged_entry_is_not_probed_again_immediately() -> None:
+    """It would reject the same append again, as fast as the network allows."""
+    progress = Progress(next=8, max_inflight=1)
+    progress.maybe_update(7)
+    progress.become_probe()
+    progress.paused = True
+    assert not progress.maybe_decrease(rejected=7, hint=6)
+    assert (progress.match, progress.next, progress.paused) == (7, 8, True)

@@ -1,4 +1,4 @@
-"""A member with an empty log, whose ID may have made promises up to a floor."""
+"""Elections after a start. With an empty log, an ID may have made promises up to a floor."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from esker.raft.core.message import MessageType
 from esker.raft.core.types import NONE, Entry, Position, Role
-from tests.unit.raft.core_fixture import ELECTION_TICKS, Core
+from tests.unit.raft.core_fixture import ELECTION_TICKS, Core, of_type
 
 FLOOR = Position(term=3, last_term=2, last_index=2)
 
@@ -58,3 +58,23 @@ def test_a_member_that_cannot_campaign_forgets_a_silent_leader(voters: tuple[int
     assert core.node.raft.leader == NONE
     (response,) = core.step(MessageType.PRE_VOTE, 3, 4, log_term=2, index=2)
     assert not response.reject
+
+
+# -- a member that has just started, reaches a quorum and hears no leader
+
+
+@pytest.mark.parametrize("jitter", [0, 1, ELECTION_TICKS - 1])
+@pytest.mark.parametrize("member", [1, 2, 3])
+def test_the_voters_campaign_one_tick_apart(member: int, jitter: int) -> None:
+    core = Core(member=member, jitter=jitter)
+    core.node.hasten_election()
+    assert core.tick(member - 1) == []
+    assert of_type(core.tick(), MessageType.PRE_VOTE)
+
+
+def test_a_member_that_heard_a_leader_does_not_hasten() -> None:
+    core = Core(jitter=0)
+    core.step(MessageType.HEARTBEAT, 2, 1)
+    core.node.hasten_election()
+    core.tick(ELECTION_TICKS - 1)
+    assert core.role == Role.FOLLOWER
