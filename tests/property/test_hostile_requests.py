@@ -117,6 +117,23 @@ class Response(NamedTuple):
     body: Any
 
 
+async def exchange(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, pieces: list[bytes]
+) -> bytes:
+    """Send the pieces, collect what arrives promptly, and drop the connection."""
+    said = b""
+    try:
+        writer.writelines(pieces)
+        async with asyncio.timeout(MOMENT):
+            while data := await reader.read(65536):
+                said += data
+    except (TimeoutError, ConnectionResetError):
+        pass  # The member waits for more data, or has closed the connection.
+    finally:
+        writer.transport.abort()
+    return said
+
+
 class Stage:
     """One member for all examples. Its loop runs only during an example."""
 
@@ -178,17 +195,7 @@ class Stage:
 
     async def _send(self, raw: bytes) -> bytes:
         reader, writer = await asyncio.open_connection(*self.member.address)
-        said = b""
-        try:
-            writer.write(raw)
-            async with asyncio.timeout(MOMENT):
-                while data := await reader.read(65536):
-                    said += data
-        except (TimeoutError, ConnectionResetError):
-            pass  # The member waits for more data, or has closed the connection.
-        finally:
-            writer.transport.abort()
-        return said
+        return await exchange(reader, writer, [raw])
 
     def status_of(self, raw: bytes) -> int:
         """Send a complete request and return the response's status."""
@@ -213,17 +220,7 @@ class Stage:
         writer.write(b"GET %b HTTP/1.1\r\nHost: x\r\n%b\r\n" % (path.encode(), UPGRADE))
         head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), SECONDS)
         assert head.startswith(b"HTTP/1.1 101"), head
-        said = b""
-        try:
-            writer.writelines(frames)
-            async with asyncio.timeout(MOMENT):
-                while data := await reader.read(65536):
-                    said += data
-        except (TimeoutError, ConnectionResetError):
-            pass  # The member waits for more data, or has closed the connection.
-        finally:
-            writer.transport.abort()
-        return said
+        return await exchange(reader, writer, frames)
 
     def settle(self) -> None:
         """Check that closed connections leak nothing, and that the member still serves."""

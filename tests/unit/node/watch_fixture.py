@@ -53,7 +53,6 @@ class FakeSink:
         self.full = False
         self.messages: list[WatchMessage] = []
         self.slices = 0
-        self.finished: list[Exception | None] = []
 
     def send(self, messages: Any) -> None:
         self.messages += messages
@@ -61,9 +60,6 @@ class FakeSink:
     def encode_ahead(self, notice: Notice) -> bool:
         self.slices += 1
         return JsonCodec(17, 5, lambda: 3).encode_ahead(notice)
-
-    def finish(self, error: Exception | None = None) -> None:
-        self.finished.append(error)
 
     def encoded(self) -> list[bytes]:
         encode = JsonCodec(17, 2**63 + 5, lambda: 3).encoder(WatchMessage)

@@ -35,7 +35,6 @@ class Core:
             id=member, jitter=lambda ticks: jitter, election_ticks=ELECTION_TICKS, floor=floor
         )
         self.node = RawNode(config, self.storage)
-        self.applied: list[Entry] = []
 
     @property
     def term(self) -> int:
@@ -60,7 +59,6 @@ class Core:
             sent += ready.messages + ready.messages_after_append
             self.node.appended(ready.mark)
             if ready.committed:
-                self.applied += ready.committed
                 self.node.applied(ready.committed[-1].index)
             self.node.check_invariants()
         return sent

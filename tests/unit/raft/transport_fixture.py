@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message, MessageType
@@ -53,7 +53,7 @@ class Sink:
 
 
 class Source:
-    """A SnapshotSource of some bytes that can break off or lie about its size."""
+    """A SnapshotSource of some bytes that can break off."""
 
     def __init__(self, data: bytes, *, breaks_at: int | None = None) -> None:
         self.snapshot = Snapshot(7, 2)
@@ -86,7 +86,6 @@ class Recorder:
         self.dead: list[int] = []
         self.results: list[tuple[int, bool]] = []
         self.sinks: list[Sink] = []
-        self.reached: list[int] = []
         self.errors: list[BaseException] = []
         self.round_trips: list[tuple[int, float]] = []
         self.no_room = False
@@ -99,7 +98,7 @@ class Recorder:
         self.lost.append(member)
 
     def connected(self, member: int) -> None:
-        self.reached.append(member)
+        pass
 
     def gone(self, member: int) -> None:
         self.dead.append(member)
@@ -145,7 +144,6 @@ class Roster:
         self.description = b""
         self.foreign = b""
         """The description that belongs to another cluster."""
-        self.learned: list[tuple[int, bytes]] = []
         self.own_removals = 0
         self._observers: list[Callable[[], None]] = []
 
@@ -161,11 +159,9 @@ class Roster:
     def learn(self, sender: int, description: bytes) -> None:
         if description and description == self.foreign:
             raise ValueError("belongs to another cluster")
-        if description:
-            self.learned.append((sender, description))
 
     def told(self, description: bytes) -> None:
-        self.learned.append((0, description))
+        pass
 
     def was_removed(self) -> None:
         self.own_removals += 1
@@ -185,7 +181,6 @@ class Member:
     def __init__(
         self,
         number: int,
-        known: Iterable[int] = (1, 2, 3),
         *,
         scheme: str = "http",
         cluster: int = CLUSTER,
@@ -194,7 +189,7 @@ class Member:
         self.number = number
         self.scheme = scheme
         self.recorder = Recorder(self.check)
-        self.roster = Roster(set(known), self.check)
+        self.roster = Roster({1, 2, 3}, self.check)
         self.transport = TcpTransport(
             PeerIdentity(cluster, number, self.roster),
             [f"{scheme}://127.0.0.1:0"],
@@ -264,14 +259,14 @@ async def read_whole_reply(reader: asyncio.StreamReader) -> HelloReply:
 
 
 async def greeted(
-    member: Member, first: Hello | None = None, then: bytes = b"", description: bytes = b""
+    member: Member, first: Hello | None = None, then: bytes = b""
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """A connection after its handshake; `then` comes with the Confirmation."""
     reader, writer = await open_raw(member)
     writer.write((first or hello()).pack())
     reply = await read_whole_reply(reader)
     assert (reply.verdict, reply.response) == (Verdict.ACCEPTED, CHALLENGE)
-    writer.write(Confirmation(reply.challenge, description).pack() + then)
+    writer.write(Confirmation(reply.challenge, b"").pack() + then)
     return reader, writer
 
 

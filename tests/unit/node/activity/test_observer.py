@@ -69,8 +69,7 @@ async def slow_put(member: LoneMember, clock: Clock, seconds: float, body: Any =
     call = asyncio.create_task(member.ask("/kv/put", body))
     await eventually(lambda: member.parts.replica.proposals)
     clock.now += seconds
-    member.driver.applies = True
-    member.driver.apply()
+    member.driver.resume()
     await call
 
 

@@ -161,7 +161,8 @@ def test_a_removed_member_leaves_no_alarm_for_a_full_database(machine: Machine) 
     first, second = a_cluster(machine)
     for member, alarm in ((first, 1), (second, 1), (second, 2)):
         machine.apply(AlarmRequest(AlarmAction.ACTIVATE, member.ID, alarm))
-    apply_change(machine, 9, MemberChange(1, ChangeKind.REMOVE, Member(second.ID)))
+    removal = MemberChange(1, ChangeKind.REMOVE, Member(second.ID))
+    machine.applier.apply_conf_change(removal, lambda accepted: ConfState((first.ID,)))
     left = machine.alarms.get()
     assert {(each.memberID, each.alarm) for each in left} == {(first.ID, 1), (second.ID, 2)}
 
@@ -176,25 +177,6 @@ def test_a_change_that_raft_rejects_leaves_the_rows_as_they_were(machine: Machin
     with pytest.raises(ConfChangeRejected):
         machine.applier.apply_conf_change(change, advance)
     assert machine.members.get(second.ID) == second
-
-
-def apply_change(machine: Machine, index: int, change: MemberChange) -> None:
-    """Execute a configuration change, with a raft that accepts every change."""
-    if index <= machine.backend.applied()[0]:
-        return
-    members = machine.members
-
-    def advance(accepted: bool) -> ConfState:
-        voters, learners = set(members.conf_state.voters), set(members.conf_state.learners)
-        if accepted:
-            voters.discard(change.member.ID)
-            learners.discard(change.member.ID)
-            if change.kind != ChangeKind.REMOVE:
-                (learners if change.member.isLearner else voters).add(change.member.ID)
-        return ConfState(tuple(sorted(voters)), tuple(sorted(learners)))
-
-    machine.applier.apply_conf_change(change, advance)
-    machine.backend.end_entries(index, 1)
 
 
 def test_executed_requests_are_counted(machine: Machine) -> None:

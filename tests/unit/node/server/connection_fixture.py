@@ -11,7 +11,6 @@ class FakeTransport:
 
     def __init__(self) -> None:
         self.written = b""
-        self.writes = 0
         self.reading = True
         self.closed = ""
         self.ended = False
@@ -27,7 +26,6 @@ class FakeTransport:
         if self.closed:
             raise RuntimeError("the handler is closed")  # as uvloop does
         self.written += data
-        self.writes += 1
 
     def can_write_eof(self) -> bool:
         return True

@@ -273,8 +273,7 @@ async def test_running_calls_finish_when_the_member_stops(member: LoneMember) ->
     assert [each.value for each in await wire.read()] == [(3, "NO_ERROR", "graceful_stop")]
     wire.send(call(5, PUT_PATH, PUT))
     assert [each[1:3] for each in await wire.read()] == [(5, "REFUSED_STREAM")]
-    member.driver.applies = True
-    member.driver.apply()
+    member.driver.resume()
     assert [each.stream for each in await wire.read()] == [1, 3]
     assert not wire.transport.ended and not stopping.done()
     wire.send(window(1, 1000), window(3, 1000))

@@ -225,8 +225,7 @@ async def test_a_canceled_proposal_stays_charged_until_it_is_applied() -> None:
     wire.send(call(1, PUT_PATH, PutRequest(b"a", bytes(10_000))))
     wire.protocol.connection_lost(None)
     assert member.parts.budget.data > 10_000
-    member.driver.applies = True
-    member.driver.apply()
+    member.driver.resume()
     assert member.parts.budget.used == 0
 
 

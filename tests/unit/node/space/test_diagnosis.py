@@ -12,7 +12,6 @@ import pytest
 from google.protobuf import any_pb2, descriptor_pb2, descriptor_pool, message_factory
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.errors import AnalysisFailed
 from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
@@ -53,17 +52,14 @@ FOUND = {
 
 
 class Reports:
-    """Returns REPORT for each analysis, or the failure."""
+    """Returns REPORT for each analysis."""
 
     def __init__(self) -> None:
         self.calls = 0
-        self.failure: AnalysisFailed | None = None
 
     async def report(self, _prefix: bytes, *, progress: bool, fresh: bool) -> tuple[int, bytes]:
         assert fresh and not progress
         self.calls += 1
-        if self.failure is not None:
-            raise self.failure
         return 100, json.dumps(REPORT).encode()
 
 

@@ -19,7 +19,6 @@ class FakeBackend:
         self.events: list[str] = []
         self.waiting: list[Callable[[], None]] = []
         self.automatic = True
-        self.histograms = Histograms()
 
     def force_commit(self, done: Callable[[], None]) -> None:
         if self.automatic:
@@ -50,20 +49,12 @@ class FakeJob:
         return self.steps <= 0
 
 
-def compactor_of(backend: FakeBackend, batch_rows: int) -> Compactor:
-    return Compactor(
-        backend,  # type: ignore[arg-type]
-        batch_rows=batch_rows,
-        pause_seconds=0.0,
-        histograms=backend.histograms,
-        hit=lambda name: None,
-    )
-
-
 @pytest.fixture
 async def running() -> AsyncIterator[tuple[Compactor, FakeBackend]]:
     backend = FakeBackend()
-    compactor = compactor_of(backend, batch_rows=10)
+    compactor = Compactor(
+        backend, batch_rows=10, pause_seconds=0.0, histograms=Histograms(), hit=lambda name: None
+    )
     task = asyncio.create_task(compactor.run())
     yield compactor, backend
     task.cancel()

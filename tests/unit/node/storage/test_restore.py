@@ -19,6 +19,7 @@ from esker.node.storage.restore import restore_snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 from tests.etcd_snapshots import unpack
+from tests.unit.mvcc import stores
 from tests.unit.node.storage.test_bootstrap import close, open_backend
 
 CLUSTER = {
@@ -77,9 +78,7 @@ def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Stor
 
     async def run() -> tuple[Store, Members]:
         backend = open_backend(str(data_dir / "member/backend"))
-        store, members = Store(backend), Members(backend)
-        for _ in store.restore():
-            pass
+        store, members = stores.restored(backend), Members(backend)
         store.check_invariants()
         members.restore()
         backend.close()

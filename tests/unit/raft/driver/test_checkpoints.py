@@ -30,7 +30,6 @@ class Log:
     def __init__(self, count: int = 100, **options: int) -> None:
         self.now = 0.0
         self.markers: list[Snapshot] = []
-        self.released: list[int] = []
         self.storage = MemoryStorage()
         self.storage.apply_snapshot(Snapshot(0, 0, FIRST))
         self.storage.append([Entry(1, i, EntryType.NORMAL, bytes(84)) for i in range(1, count + 1)])
@@ -43,9 +42,6 @@ class Log:
 
     def mark(self, marker: Snapshot) -> None:
         self.markers.append(marker)
-
-    def release(self, index: int) -> None:
-        self.released.append(index)
 
     def checkpoint(self, durable_index: int) -> tuple[int, int]:
         """(index of the new marker or 0, first index kept)."""
