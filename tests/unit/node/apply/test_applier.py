@@ -10,24 +10,8 @@ import pytest
 
 from esker.mvcc.errors import CorruptionError, FutureRevision
 from esker.node.api import errors
+from esker.node.api import messages as m
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import (
-    AlarmAction,
-    AlarmRequest,
-    AlarmType,
-    CompactionRequest,
-    DeleteRangeRequest,
-    DeleteRangeResponse,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    Member,
-    PutRequest,
-    PutResponse,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-    TxnResponse,
-)
 from esker.node.apply.members import ChangeKind, MemberChange, first_members
 from esker.node.apply.requests import Request, decode, encode
 from esker.raft.core.errors import ConfChangeRejected
@@ -50,13 +34,13 @@ def test_a_delete_of_another_members_client_reads_no_values(in_txn: bool, machin
     """
     for key in (b"a", b"b"):
         machine.put(key, b"1")
-    deletion = DeleteRangeRequest(b"a", b"\0", prev_kv=True)
-    request = TxnRequest(success=[RequestOp(request_delete_range=deletion)])
+    deletion = m.DeleteRangeRequest(b"a", b"\0", prev_kv=True)
+    request = m.TxnRequest(success=[m.RequestOp(request_delete_range=deletion)])
     data = encode(1, request if in_txn else deletion)
     response = machine.applier.apply_normal(9, 1, data, needs_result=False)
-    if isinstance(response, TxnResponse):
+    if isinstance(response, m.TxnResponse):
         (response,) = response.responses
-    assert response == DeleteRangeResponse(4, 2, [])
+    assert response == m.DeleteRangeResponse(4, 2, [])
     assert machine.keys() == []
 
 
@@ -68,50 +52,50 @@ def test_new_leaders_empty_entry_does_nothing(machine: Machine) -> None:
 # -- alarms
 
 GROWING: list[Request] = [
-    PutRequest(b"a"),
-    TxnRequest(success=[put_op(b"a")]),
-    TxnRequest(failure=[put_op(b"a")]),
-    TxnRequest(success=[RequestOp(request_txn=TxnRequest(failure=[put_op(b"a")]))]),
-    LeaseGrantRequest(10, 9),
+    m.PutRequest(b"a"),
+    m.TxnRequest(success=[put_op(b"a")]),
+    m.TxnRequest(failure=[put_op(b"a")]),
+    m.TxnRequest(success=[m.RequestOp(request_txn=m.TxnRequest(failure=[put_op(b"a")]))]),
+    m.LeaseGrantRequest(10, 9),
 ]
 
 
 FREEING: list[Request] = [
-    TxnRequest(success=[RequestOp(request_delete_range=DeleteRangeRequest(b"k"))]),
-    DeleteRangeRequest(b"k"),
-    LeaseRevokeRequest(7),
+    m.TxnRequest(success=[m.RequestOp(request_delete_range=m.DeleteRangeRequest(b"k"))]),
+    m.DeleteRangeRequest(b"k"),
+    m.LeaseRevokeRequest(7),
     LeaseExpireRequest(7, 1),
-    CompactionRequest(2),
+    m.CompactionRequest(2),
 ]
 
 
-def prepared(*alarms: AlarmType) -> Machine:
+def prepared(*alarms: m.AlarmType) -> Machine:
     """A machine with a key and a lease, where these alarms are raised."""
     machine = Machine()
     machine.put(b"k")
-    machine.apply(LeaseGrantRequest(10, 7))
+    machine.apply(m.LeaseGrantRequest(10, 7))
     for alarm in alarms:
-        machine.apply(AlarmRequest(AlarmAction.ACTIVATE, 1, alarm))
+        machine.apply(m.AlarmRequest(m.AlarmAction.ACTIVATE, 1, alarm))
     return machine
 
 
 def test_only_clearing_the_last_alarm_allows_writes() -> None:
-    machine = prepared(AlarmType.NOSPACE, AlarmType.NONE)
-    machine.apply(AlarmRequest(AlarmAction.ACTIVATE, 2, AlarmType.NOSPACE))
+    machine = prepared(m.AlarmType.NOSPACE, m.AlarmType.NONE)
+    machine.apply(m.AlarmRequest(m.AlarmAction.ACTIVATE, 2, m.AlarmType.NOSPACE))
     for member in (0, 1, 1, 2):
         assert error_type(machine.put(b"a")) is errors.NoSpace
-        machine.apply(AlarmRequest(AlarmAction.DEACTIVATE, member, AlarmType.NOSPACE))
+        machine.apply(m.AlarmRequest(m.AlarmAction.DEACTIVATE, member, m.AlarmType.NOSPACE))
         machine.backend.force_commit()
         assert machine.restarted().alarms.get() == machine.alarms.get()
-    assert machine.put(b"a") == PutResponse(3)
+    assert machine.put(b"a") == m.PutResponse(3)
     assert machine.alarms.get() == []
 
 
 def test_nospace_rejects_only_what_grows_the_store_and_corrupt_every_change() -> None:
     for request in GROWING + FREEING:
-        result = prepared(AlarmType.NOSPACE).apply(request)
+        result = prepared(m.AlarmType.NOSPACE).apply(request)
         assert isinstance(result, errors.NoSpace) == (request in GROWING), request
-        result = prepared(AlarmType.NOSPACE, AlarmType.CORRUPT).apply(request)
+        result = prepared(m.AlarmType.NOSPACE, m.AlarmType.CORRUPT).apply(request)
         assert error_type(result) is errors.Corrupt, request
 
 
@@ -121,8 +105,8 @@ def test_nospace_rejects_only_what_grows_the_store_and_corrupt_every_change() ->
 def test_proposer_and_follower_agree_for_a_txn_with_an_old_range() -> None:
     """etcd 3.6 and earlier dropped ranges on members without a waiting client before checking them,
     so that the proposer rejected such a txn and the others wrote it."""
-    request = TxnRequest(
-        success=[put_op(b"x"), RequestOp(request_range=RangeRequest(b"a", revision=99))]
+    request = m.TxnRequest(
+        success=[put_op(b"x"), m.RequestOp(request_range=m.RangeRequest(b"a", revision=99))]
     )
     proposer, follower = Machine(), Machine()
     assert error_type(proposer.apply(request, decoded=True)) is FutureRevision
@@ -138,12 +122,12 @@ def test_an_error_of_ours_leaves_apply(machine: Machine, monkeypatch: pytest.Mon
     monkeypatch.setattr(machine.store, "read_many", broken)
     machine.put(b"a")
     with pytest.raises(CorruptionError) as caught:
-        machine.apply(DeleteRangeRequest(b"a", prev_kv=True))
+        machine.apply(m.DeleteRangeRequest(b"a", prev_kv=True))
     assert caught.value.__notes__ == ["while applying entry 2 of term 1: DeleteRangeRequest"]
 
 
 def test_bytes_of_another_version_stop_the_node(machine: Machine) -> None:
-    data = b"\x7f" + encode(1, PutRequest(b"a"))[1:]
+    data = b"\x7f" + encode(1, m.PutRequest(b"a"))[1:]
     with pytest.raises(ValueError, match="version cannot decode entry 1: unknown request kind"):
         machine.entry(1, data)
 
@@ -151,7 +135,7 @@ def test_bytes_of_another_version_stop_the_node(machine: Machine) -> None:
 # -- configuration changes
 
 
-def a_cluster(machine: Machine) -> list[Member]:
+def a_cluster(machine: Machine) -> list[m.Member]:
     members = first_members({"a": ["http://a:1"], "b": ["http://b:1"]}, "token")
     machine.members.bootstrap(members)
     return members
@@ -160,8 +144,8 @@ def a_cluster(machine: Machine) -> list[Member]:
 def test_a_removed_member_leaves_no_alarm_for_a_full_database(machine: Machine) -> None:
     first, second = a_cluster(machine)
     for member, alarm in ((first, 1), (second, 1), (second, 2)):
-        machine.apply(AlarmRequest(AlarmAction.ACTIVATE, member.ID, alarm))
-    removal = MemberChange(1, ChangeKind.REMOVE, Member(second.ID))
+        machine.apply(m.AlarmRequest(m.AlarmAction.ACTIVATE, member.ID, alarm))
+    removal = MemberChange(1, ChangeKind.REMOVE, m.Member(second.ID))
     machine.applier.apply_conf_change(removal, lambda accepted: ConfState((first.ID,)))
     left = machine.alarms.get()
     assert {(each.memberID, each.alarm) for each in left} == {(first.ID, 1), (second.ID, 2)}
@@ -180,13 +164,13 @@ def test_a_change_that_raft_rejects_leaves_the_rows_as_they_were(machine: Machin
 
 
 def test_executed_requests_are_counted(machine: Machine) -> None:
-    machine.apply(LeaseGrantRequest(10, 7))
+    machine.apply(m.LeaseGrantRequest(10, 7))
     machine.put(b"a", b"12")
-    machine.apply(DeleteRangeRequest(b"x"))
-    read = RequestOp(request_range=RangeRequest(b"a"))
-    machine.apply(TxnRequest(success=[put_op(b"b"), txn_op([read, read])]))
-    machine.apply(TxnRequest(success=[put_op(b"b", lease=99)]))
-    machine.apply(LeaseRevokeRequest(7))
+    machine.apply(m.DeleteRangeRequest(b"x"))
+    read = m.RequestOp(request_range=m.RangeRequest(b"a"))
+    machine.apply(m.TxnRequest(success=[put_op(b"b"), txn_op([read, read])]))
+    machine.apply(m.TxnRequest(success=[put_op(b"b", lease=99)]))
+    machine.apply(m.LeaseRevokeRequest(7))
     counts, lessor = machine.store.counts, machine.lessor
     assert (counts.puts, counts.put_bytes, counts.deletes) == (2, 4, 1)
     assert (counts.ranges, counts.txns) == (2, 1), "rejected requests are not counted"
@@ -199,8 +183,8 @@ def test_executed_requests_are_counted(machine: Machine) -> None:
         b"",
         b"\xff" + bytes(8) + b"\x80",
         b"\x01" + bytes(8),
-        encode(1, PutRequest(b"a"))[:-1],
-        encode(1, PutRequest(b"a")) + b"\0",
+        encode(1, m.PutRequest(b"a"))[:-1],
+        encode(1, m.PutRequest(b"a")) + b"\0",
         b"\x03" + bytes(8) + msgspec.msgpack.encode({"success": [None]}),
     ],
 )
@@ -211,4 +195,4 @@ def test_bytes_that_are_no_request_are_rejected(data: bytes) -> None:
 
 def test_unknown_fields_of_a_later_version_are_skipped() -> None:
     data = b"\x01" + bytes(8) + msgspec.msgpack.encode({"key": b"a", "later": [1]})
-    assert decode(data) == (0, PutRequest(b"a"))
+    assert decode(data) == (0, m.PutRequest(b"a"))

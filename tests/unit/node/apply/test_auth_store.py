@@ -8,20 +8,8 @@ import pytest
 
 from esker.mvcc.steps import keys_in_slice
 from esker.node.api import errors
+from esker.node.api import messages as m
 from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleAddRequest,
-    AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest,
-    AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest,
-    Permission,
-    RevisionResponse,
-)
 from esker.node.apply import auth_store
 from esker.node.apply.auth_store import EVERYTHING
 from esker.node.apply.requests import CLUSTER, Request
@@ -48,9 +36,9 @@ def machine() -> Machine:
     done(
         machine,
         UserAddRequest("alice", HASH),
-        AuthRoleAddRequest("editor"),
-        AuthUserGrantRoleRequest("alice", "editor"),
-        AuthRoleGrantPermissionRequest("editor", Permission(WRITE, b"a", b"c")),
+        m.AuthRoleAddRequest("editor"),
+        m.AuthUserGrantRoleRequest("alice", "editor"),
+        m.AuthRoleGrantPermissionRequest("editor", m.Permission(WRITE, b"a", b"c")),
     )
     return machine
 
@@ -62,18 +50,18 @@ def machine() -> Machine:
     ("request_", "error"),
     [
         (UserAddRequest("", HASH), errors.UserEmpty),
-        (AuthUserGrantRoleRequest("alice", ""), errors.RoleNotFound),
-        (AuthRoleAddRequest(""), errors.RoleEmpty),
-        (AuthRoleGrantPermissionRequest("editor"), errors.PermissionMissing),
+        (m.AuthUserGrantRoleRequest("alice", ""), errors.RoleNotFound),
+        (m.AuthRoleAddRequest(""), errors.RoleEmpty),
+        (m.AuthRoleGrantPermissionRequest("editor"), errors.PermissionMissing),
         (
-            AuthRoleGrantPermissionRequest("nothing", Permission(READ, b"", b"z")),
+            m.AuthRoleGrantPermissionRequest("nothing", m.Permission(READ, b"", b"z")),
             errors.InvalidAuthManagement,
         ),
         (
-            AuthRoleGrantPermissionRequest("editor", Permission(READ, b"b", b"b")),
+            m.AuthRoleGrantPermissionRequest("editor", m.Permission(READ, b"b", b"b")),
             errors.InvalidAuthManagement,
         ),
-        (AuthRoleRevokePermissionRequest("editor", b"a", b""), errors.PermissionNotGranted),
+        (m.AuthRoleRevokePermissionRequest("editor", b"a", b""), errors.PermissionNotGranted),
         (AuthTokenRequest("alice", DIGEST, 5), errors.AuthNotEnabled),
     ],
 )
@@ -85,23 +73,23 @@ def test_a_rejected_change_is_none(
     assert machine.auth.revision == revision
     assert machine.auth.users() == ["alice"]
     assert machine.auth.roles_of("alice") == ["editor"]
-    assert machine.auth.permissions_of("editor") == [Permission(WRITE, b"a", b"c")]
+    assert machine.auth.permissions_of("editor") == [m.Permission(WRITE, b"a", b"c")]
     machine.check()
 
 
 def test_root_stays_while_it_is_needed(machine: Machine) -> None:
-    done(machine, AuthRoleAddRequest("root"))
+    done(machine, m.AuthRoleAddRequest("root"))
     switch_on(machine)
     for request in (
-        AuthUserDeleteRequest("root"),
-        AuthRoleDeleteRequest("root"),
-        AuthUserRevokeRoleRequest("root", "root"),
+        m.AuthUserDeleteRequest("root"),
+        m.AuthRoleDeleteRequest("root"),
+        m.AuthUserRevokeRoleRequest("root", "root"),
     ):
         assert error_type(machine.apply(request, CLUSTER)) is errors.InvalidAuthManagement
-    done(machine, AuthDisableRequest(), AuthRoleDeleteRequest("root"))
-    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootRoleMissing
-    done(machine, AuthUserDeleteRequest("root"))
-    assert error_type(machine.apply(AuthEnableRequest())) is errors.RootUserMissing
+    done(machine, m.AuthDisableRequest(), m.AuthRoleDeleteRequest("root"))
+    assert error_type(machine.apply(m.AuthEnableRequest())) is errors.RootRoleMissing
+    done(machine, m.AuthUserDeleteRequest("root"))
+    assert error_type(machine.apply(m.AuthEnableRequest())) is errors.RootUserMissing
 
 
 # -- changes
@@ -112,29 +100,29 @@ def test_root_stays_while_it_is_needed(machine: Machine) -> None:
     [
         (UserAddRequest("bob", HASH), 1),
         (UserAddRequest("bob"), 1),
-        (AuthUserDeleteRequest("alice"), 1),
+        (m.AuthUserDeleteRequest("alice"), 1),
         (UserChangePasswordRequest("alice", OTHER_HASH), 1),
-        (AuthUserGrantRoleRequest("alice", "root"), 1),
-        (AuthUserGrantRoleRequest("alice", "editor"), 0),
-        (AuthUserRevokeRoleRequest("alice", "editor"), 1),
-        (AuthRoleAddRequest("viewer"), 1),
-        (AuthRoleDeleteRequest("editor"), 1),
-        (AuthRoleGrantPermissionRequest("editor", Permission(READ, b"a", b"c")), 1),
-        (AuthRoleRevokePermissionRequest("editor", b"a", b"c"), 1),
+        (m.AuthUserGrantRoleRequest("alice", "root"), 1),
+        (m.AuthUserGrantRoleRequest("alice", "editor"), 0),
+        (m.AuthUserRevokeRoleRequest("alice", "editor"), 1),
+        (m.AuthRoleAddRequest("viewer"), 1),
+        (m.AuthRoleDeleteRequest("editor"), 1),
+        (m.AuthRoleGrantPermissionRequest("editor", m.Permission(READ, b"a", b"c")), 1),
+        (m.AuthRoleRevokePermissionRequest("editor", b"a", b"c"), 1),
     ],
 )
 def test_each_change_counts_and_none_moves_the_store(
     machine: Machine, request_: Request, counts: int
 ) -> None:
     revision = machine.auth.revision
-    assert machine.apply(request_, decoded=False) == RevisionResponse(1)
+    assert machine.apply(request_, decoded=False) == m.RevisionResponse(1)
     assert machine.auth.revision == revision + counts
     machine.check()
 
 
 def test_the_role_root_always_shows_all_permissions(machine: Machine) -> None:
-    done(machine, AuthRoleAddRequest("root"))
-    done(machine, AuthRoleGrantPermissionRequest("root", Permission(READ, b"a")))
+    done(machine, m.AuthRoleAddRequest("root"))
+    done(machine, m.AuthRoleGrantPermissionRequest("root", m.Permission(READ, b"a")))
     assert machine.auth.permissions_of("root") == [EVERYTHING]
 
 
@@ -142,7 +130,7 @@ def test_a_role_with_very_many_users_is_deleted_in_slices(machine: Machine) -> N
     """Between two slices every user still has the permissions of the role."""
     names = [f"user{number}" for number in range(3 * keys_in_slice())]
     for name in names:
-        done(machine, UserAddRequest(name), AuthUserGrantRoleRequest(name, "editor"))
+        done(machine, UserAddRequest(name), m.AuthUserGrantRoleRequest(name, "editor"))
     allowed: list[bool] = []
 
     def look() -> None:
@@ -152,7 +140,7 @@ def test_a_role_with_very_many_users_is_deleted_in_slices(machine: Machine) -> N
         )
 
     machine.between_slices = look
-    done(machine, AuthRoleDeleteRequest("editor"))
+    done(machine, m.AuthRoleDeleteRequest("editor"))
     assert len(allowed) >= 3
     assert all(allowed)
     assert not any(machine.auth.roles_of(name) for name in (*names, "alice"))
@@ -166,16 +154,16 @@ def test_no_grant_gives_a_user_too_many_permissions(
     monkeypatch.setattr(auth_store, "PERMISSIONS_MAX", 2)
     done(
         machine,
-        AuthRoleAddRequest("reader"),
-        AuthRoleAddRequest("other"),
-        AuthRoleGrantPermissionRequest("other", Permission(READ, b"x")),
-        AuthUserGrantRoleRequest("alice", "reader"),
-        AuthRoleGrantPermissionRequest("reader", Permission(READ, b"d")),
+        m.AuthRoleAddRequest("reader"),
+        m.AuthRoleAddRequest("other"),
+        m.AuthRoleGrantPermissionRequest("other", m.Permission(READ, b"x")),
+        m.AuthUserGrantRoleRequest("alice", "reader"),
+        m.AuthRoleGrantPermissionRequest("reader", m.Permission(READ, b"d")),
     )
     revision = machine.auth.revision
     for request in (
-        AuthRoleGrantPermissionRequest("editor", Permission(READ, b"e")),
-        AuthUserGrantRoleRequest("alice", "other"),
+        m.AuthRoleGrantPermissionRequest("editor", m.Permission(READ, b"e")),
+        m.AuthUserGrantRoleRequest("alice", "other"),
     ):
         error = machine.apply(request, CLUSTER)
         assert error_type(error) is errors.InvalidArgument
@@ -184,11 +172,15 @@ def test_no_grant_gives_a_user_too_many_permissions(
     machine.check()
     done(
         machine,
-        AuthRoleGrantPermissionRequest("reader", Permission(READWRITE, b"d")),  # It replaces one.
-        AuthRoleGrantPermissionRequest("other", Permission(READ, b"y")),  # Alice lacks this role.
-        AuthUserGrantRoleRequest("alice", "root"),  # A user with this role has no limit.
-        AuthUserGrantRoleRequest("alice", "other"),
-        AuthRoleGrantPermissionRequest("other", Permission(READ, b"z")),
+        m.AuthRoleGrantPermissionRequest(
+            "reader", m.Permission(READWRITE, b"d")
+        ),  # It replaces one.
+        m.AuthRoleGrantPermissionRequest(
+            "other", m.Permission(READ, b"y")
+        ),  # Alice lacks this role.
+        m.AuthUserGrantRoleRequest("alice", "root"),  # A user with this role has no limit.
+        m.AuthUserGrantRoleRequest("alice", "other"),
+        m.AuthRoleGrantPermissionRequest("other", m.Permission(READ, b"z")),
     )
 
 
@@ -231,14 +223,14 @@ def test_a_token_is_rejected_after_a_change_and_without_a_password(
 @pytest.mark.parametrize(
     ("requests", "holds"),
     [
-        ([AuthRoleDeleteRequest("editor"), UserAddRequest("bob")], True),
+        ([m.AuthRoleDeleteRequest("editor"), UserAddRequest("bob")], True),
         ([UserChangePasswordRequest("root", OTHER_HASH)], True),
-        ([AuthUserRevokeRoleRequest("alice", "editor")], True),
+        ([m.AuthUserRevokeRoleRequest("alice", "editor")], True),
         ([UserChangePasswordRequest("alice", OTHER_HASH)], False),
-        ([AuthUserDeleteRequest("alice")], False),
-        ([AuthUserDeleteRequest("alice"), UserAddRequest("alice", HASH)], False),
-        ([AuthDisableRequest()], False),
-        ([AuthDisableRequest(), AuthEnableRequest()], False),
+        ([m.AuthUserDeleteRequest("alice")], False),
+        ([m.AuthUserDeleteRequest("alice"), UserAddRequest("alice", HASH)], False),
+        ([m.AuthDisableRequest()], False),
+        ([m.AuthDisableRequest(), m.AuthEnableRequest()], False),
     ],
 )
 def test_a_login_ends_with_its_user_password_or_authentication(
@@ -271,8 +263,8 @@ def test_a_snapshot_replaces_the_permissions_that_were_cached(machine: Machine) 
     copy_rows(machine.backend, behind.backend)
     behind.applier.restore(behind.store)
     assert behind.auth.permission_set_of("alice").may_write(b"a")
-    done(machine, AuthRoleRevokePermissionRequest("editor", b"a", b"c"))
-    done(machine, AuthRoleGrantPermissionRequest("editor", Permission(READ, b"x", b"\0")))
+    done(machine, m.AuthRoleRevokePermissionRequest("editor", b"a", b"c"))
+    done(machine, m.AuthRoleGrantPermissionRequest("editor", m.Permission(READ, b"x", b"\0")))
     copy_rows(machine.backend, behind.backend)
     behind.applier.restore(behind.store)
     behind.check()
@@ -285,9 +277,9 @@ def test_deleting_a_role_writes_its_users_in_the_order_of_their_names(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restarted member does not know in which order the users were added."""
-    done(machine, UserAddRequest("adam", HASH), AuthUserGrantRoleRequest("adam", "editor"))
+    done(machine, UserAddRequest("adam", HASH), m.AuthUserGrantRoleRequest("adam", "editor"))
     put = Mock(wraps=machine.backend.put)
     monkeypatch.setattr(machine.backend, "put", put)
-    done(machine, AuthRoleDeleteRequest("editor"))
+    done(machine, m.AuthRoleDeleteRequest("editor"))
     written = [call.args[1] for call in put.call_args_list if call.args[0] == "auth_users"]
     assert written == [b"adam", b"alice"]

@@ -7,28 +7,19 @@ import pytest
 from esker.mvcc.errors import Compacted
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, finish
-from esker.node.api.messages import (
-    CompactionRequest,
-    Compare,
-    CompareResult,
-    CompareTarget,
-    DeleteRangeRequest,
-    LeaseGrantRequest,
-    TxnRequest,
-    TxnResponse,
-)
+from esker.node.api import messages as m
 from esker.node.apply.txn import is_read_only, is_serializable, read_txn_steps
 from tests.unit.node.apply_fixture import Machine, delete_op, put_op, range_op, txn_op
 
-EQUAL, GREATER, LESS, NOT_EQUAL = CompareResult
-VERSION, CREATE, MOD, VALUE, LEASE = CompareTarget
+EQUAL, GREATER, LESS, NOT_EQUAL = m.CompareResult
+VERSION, CREATE, MOD, VALUE, LEASE = m.CompareTarget
 
 
 @pytest.fixture
 def machine() -> Machine:
     """b"k" = b"m" with version 2, create 2, mod 3, lease 7; b"l" = b"" at 4."""
     machine = Machine()
-    machine.apply(LeaseGrantRequest(10, 7))
+    machine.apply(m.LeaseGrantRequest(10, 7))
     machine.put(b"k", b"x")
     machine.put(b"k", b"m", lease=7)
     machine.put(b"l")
@@ -38,8 +29,8 @@ def machine() -> Machine:
 # -- compares
 
 
-def holds(machine: Machine, compare: Compare) -> bool:
-    return finish(read_txn_steps(machine.store, TxnRequest([compare]))).succeeded
+def holds(machine: Machine, compare: m.Compare) -> bool:
+    return finish(read_txn_steps(machine.store, m.TxnRequest([compare]))).succeeded
 
 
 @pytest.mark.parametrize("target", [VERSION, VALUE])
@@ -51,11 +42,11 @@ def test_a_compare_of_many_keys_has_few_in_memory(
     machine = Machine()
     for number in range(200):
         machine.put(b"%04d" % number)
-    everything = Compare(EQUAL, target, b"0", version=1, range_end=b"\0")
+    everything = m.Compare(EQUAL, target, b"0", version=1, range_end=b"\0")
 
     def sizes() -> list[int]:
         """How many bytes each step has looked at."""
-        return [work.done for work in read_txn_steps(machine.store, TxnRequest([everything]))]
+        return [work.done for work in read_txn_steps(machine.store, m.TxnRequest([everything]))]
 
     assert holds(machine, everything)
     rows = [bytes_of(machine.store.range(key, b"\0").kvs) for key in (b"0000", b"0100")]
@@ -82,7 +73,7 @@ def test_each_target_and_result(
 ) -> None:
     def outcomes(fields: dict[str, int]) -> list[bool]:
         return [
-            holds(machine, Compare(result, target, b"k", **fields))  # type: ignore[arg-type]
+            holds(machine, m.Compare(result, target, b"k", **fields))  # type: ignore[arg-type]
             for result in (EQUAL, GREATER, LESS, NOT_EQUAL)
         ]
 
@@ -95,13 +86,13 @@ def test_each_target_and_result(
 
 def test_which_txns_are_reads() -> None:
     serializable = range_op(b"a", serializable=True)
-    assert is_read_only(TxnRequest())
-    assert is_read_only(TxnRequest([Compare(key=b"a")], [range_op(b"a")], [serializable]))
-    assert not is_read_only(TxnRequest(success=[range_op(b"a")], failure=[delete_op(b"a")]))
-    assert not is_read_only(TxnRequest(success=[txn_op([range_op(b"a")])]))
-    assert is_serializable(TxnRequest(success=[serializable], failure=[serializable]))
-    assert not is_serializable(TxnRequest(success=[serializable], failure=[range_op(b"a")]))
-    assert not is_serializable(TxnRequest([Compare(key=b"a")]))
+    assert is_read_only(m.TxnRequest())
+    assert is_read_only(m.TxnRequest([m.Compare(key=b"a")], [range_op(b"a")], [serializable]))
+    assert not is_read_only(m.TxnRequest(success=[range_op(b"a")], failure=[delete_op(b"a")]))
+    assert not is_read_only(m.TxnRequest(success=[txn_op([range_op(b"a")])]))
+    assert is_serializable(m.TxnRequest(success=[serializable], failure=[serializable]))
+    assert not is_serializable(m.TxnRequest(success=[serializable], failure=[range_op(b"a")]))
+    assert not is_serializable(m.TxnRequest([m.Compare(key=b"a")]))
 
 
 def test_a_read_between_two_slices_of_a_delete_compares_with_the_state_before(
@@ -109,11 +100,11 @@ def test_a_read_between_two_slices_of_a_delete_compares_with_the_state_before(
 ) -> None:
     """The first slice has deleted the key in the index, but the delete is not finished."""
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", PAIR_BYTES)
-    exists = TxnRequest([Compare(GREATER, VERSION, b"k")])
-    found: list[TxnResponse] = []
+    exists = m.TxnRequest([m.Compare(GREATER, VERSION, b"k")])
+    found: list[m.TxnResponse] = []
     machine.between_slices = lambda: found.append(finish(read_txn_steps(machine.store, exists)))
-    machine.apply(DeleteRangeRequest(b"k", b"m"))
-    assert found[0] == TxnResponse(4, True)
+    machine.apply(m.DeleteRangeRequest(b"k", b"m"))
+    assert found[0] == m.TxnResponse(4, True)
     assert all(each.succeeded == (each.revision == 4) for each in found)
     assert not finish(read_txn_steps(machine.store, exists)).succeeded
 
@@ -122,11 +113,13 @@ def test_a_read_whose_revision_is_compacted_between_two_compares_is_rejected(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", PAIR_BYTES)
-    every_key = Compare(GREATER, VERSION, b"k", range_end=b"m")
-    steps = read_txn_steps(machine.store, TxnRequest([every_key, Compare(GREATER, VERSION, b"k")]))
+    every_key = m.Compare(GREATER, VERSION, b"k", range_end=b"m")
+    steps = read_txn_steps(
+        machine.store, m.TxnRequest([every_key, m.Compare(GREATER, VERSION, b"k")])
+    )
     next(steps)
-    machine.apply(DeleteRangeRequest(b"k"))
-    machine.apply(CompactionRequest(5))
+    machine.apply(m.DeleteRangeRequest(b"k"))
+    machine.apply(m.CompactionRequest(5))
     with pytest.raises(Compacted):
         finish(steps)
 
@@ -137,16 +130,16 @@ KEYS = [b"%02d" % number for number in range(100)]
 @pytest.mark.parametrize(
     "txn",
     [
-        TxnRequest([], [delete_op(key) for key in KEYS]),
-        TxnRequest([], [put_op(key, prev_kv=True) for key in KEYS]),
-        TxnRequest([], [put_op(key, ignore_value=True) for key in KEYS]),
-        TxnRequest([], [range_op(key) for key in KEYS]),
-        TxnRequest([Compare(GREATER, VERSION, key) for key in KEYS], [put_op(b"k")]),
+        m.TxnRequest([], [delete_op(key) for key in KEYS]),
+        m.TxnRequest([], [put_op(key, prev_kv=True) for key in KEYS]),
+        m.TxnRequest([], [put_op(key, ignore_value=True) for key in KEYS]),
+        m.TxnRequest([], [range_op(key) for key in KEYS]),
+        m.TxnRequest([m.Compare(GREATER, VERSION, key) for key in KEYS], [put_op(b"k")]),
     ],
     ids=["deletes", "puts with prev_kv", "puts that keep the value", "ranges", "compares"],
 )
 def test_many_small_operations_are_executed_in_slices(
-    txn: TxnRequest, monkeypatch: pytest.MonkeyPatch
+    txn: m.TxnRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An operation may read a megabyte or delete a thousand keys without filling a slice."""
     machine = Machine()

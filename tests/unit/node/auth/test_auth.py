@@ -13,27 +13,9 @@ import bcrypt
 import pytest
 
 from esker.node.api import errors
+from esker.node.api import messages as m
 from esker.node.api.errors import InvalidArgument
 from esker.node.api.log_messages import UserAddRequest
-from esker.node.api.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthenticateRequest,
-    AuthRoleAddRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest,
-    AuthUserAddRequest,
-    AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest,
-    LeaseGrantRequest,
-    Permission,
-    PermissionType,
-    PutRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.auth import passwords
 from esker.node.auth.passwords import Passwords
@@ -100,14 +82,14 @@ def changing_meanwhile(member: LoneMember, *changes: Any) -> None:
 
 
 async def test_login_fails_if_the_user_is_deleted_meanwhile(member: LoneMember) -> None:
-    changing_meanwhile(member, AuthUserDeleteRequest("alice"))
+    changing_meanwhile(member, m.AuthUserDeleteRequest("alice"))
     assert await authenticate(member, "alice", ALICE_PASSWORD) == FAILED
 
 
 async def test_change_between_password_check_and_apply_is_detected(member: LoneMember) -> None:
     """The login entry is proposed before the change, but is applied after it."""
     propose = member.driver.propose
-    changes = [AuthRoleAddRequest("b")]
+    changes = [m.AuthRoleAddRequest("b")]
     running = []
 
     def later(data: bytes, request_id: int) -> None:
@@ -197,7 +179,7 @@ async def test_web_page_cannot_use_the_browsers_certificate(
     listener = await asyncio.get_running_loop().create_server(connect, "127.0.0.1", 0)
     member.address = listener.sockets[0].getsockname()
     await member.change(
-        UserAddRequest("root"), AuthUserGrantRoleRequest("root", "root"), AuthEnableRequest()
+        UserAddRequest("root"), m.AuthUserGrantRoleRequest("root", "root"), m.AuthEnableRequest()
     )
     assert (await member.ask("/kv/put", {"key": "aw=="}, **origin))[0] == status
     assert (await member.ask("/auth/user/list", {}, **origin))[0] == status
@@ -217,7 +199,7 @@ async def test_checked_keys(member: LoneMember) -> None:
         auth.check_keys(None, [])
     with pytest.raises(errors.AuthOldRevision):
         auth.check_keys(caller._replace(revision=1), [b"a"])
-    await member.change(AuthDisableRequest())
+    await member.change(m.AuthDisableRequest())
     auth.check_keys(None, [b"z"])
 
 
@@ -226,7 +208,7 @@ async def test_lease_permission_check_is_cached(
 ) -> None:
     auth, lessor = member.auth, member.parts.replica.applier.lessor
     caller = auth.identify(await member.record_login("alice"), "")
-    await member.change(LeaseGrantRequest(60, 7), PutRequest(b"a", lease=7))
+    await member.change(m.LeaseGrantRequest(60, 7), m.PutRequest(b"a", lease=7))
     attached, looks = lessor.attached, list[int]()
     monkeypatch.setattr(lessor, "attached", lambda lease: looks.append(lease) or attached(lease))
     for _ in range(200):
@@ -244,10 +226,10 @@ async def wait_for_result(ask: Callable[..., None], request: Any, caller: Identi
 
 
 READS = [
-    RangeRequest(b"a"),
-    RangeRequest(b"a", serializable=True),
-    TxnRequest(success=[RequestOp(request_range=RangeRequest(b"a"))]),
-    TxnRequest(success=[RequestOp(request_range=RangeRequest(b"a", serializable=True))]),
+    m.RangeRequest(b"a"),
+    m.RangeRequest(b"a", serializable=True),
+    m.TxnRequest(success=[m.RequestOp(request_range=m.RangeRequest(b"a"))]),
+    m.TxnRequest(success=[m.RequestOp(request_range=m.RangeRequest(b"a", serializable=True))]),
 ]
 
 
@@ -258,11 +240,11 @@ async def test_read_is_authorized_when_it_executes(member: LoneMember, request_:
     caller = member.auth.identify(await member.record_login("alice"), "")
     assert (await wait_for_result(ask, request_, caller)).revision == 1
     assert isinstance(await wait_for_result(ask, request_, None), errors.UserEmpty)
-    await member.change(AuthRoleAddRequest("b"))
+    await member.change(m.AuthRoleAddRequest("b"))
     assert (await wait_for_result(ask, request_, caller)).revision == 1, "the token outlives it"
-    await member.change(AuthUserRevokeRoleRequest("alice", "a"))
+    await member.change(m.AuthUserRevokeRoleRequest("alice", "a"))
     assert isinstance(await wait_for_result(ask, request_, caller), errors.PermissionDenied)
-    await member.change(AuthUserDeleteRequest("alice"))
+    await member.change(m.AuthUserDeleteRequest("alice"))
     assert isinstance(await wait_for_result(ask, request_, caller), errors.AuthOldRevision)
 
 
@@ -271,28 +253,28 @@ async def test_long_read_fails_if_its_permission_ends(
     member: LoneMember, user: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client without a user loses it when authentication is enabled."""
-    grant = AuthRoleGrantPermissionRequest("a", Permission(PermissionType.READ, b"a", b"\0"))
-    await member.change(grant if user else AuthDisableRequest())
-    await member.change(*(PutRequest(b"b%d" % number) for number in range(50)))
+    grant = m.AuthRoleGrantPermissionRequest("a", m.Permission(m.PermissionType.READ, b"a", b"\0"))
+    await member.change(grant if user else m.AuthDisableRequest())
+    await member.change(*(m.PutRequest(b"b%d" % number) for number in range(50)))
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 300)
     caller = Identity(user, member.auth.revision) if user else None
-    request = RangeRequest(b"a", b"\0", serializable=True)
+    request = m.RangeRequest(b"a", b"\0", serializable=True)
     assert (await wait_for_result(member.parts.reader.read, request, caller)).count == 50
     reading = asyncio.ensure_future(wait_for_result(member.parts.reader.read, request, caller))
     await asyncio.sleep(0)
-    revoke = AuthRoleRevokePermissionRequest("a", b"a", b"\0")
-    await member.change(revoke if user else AuthEnableRequest())
+    revoke = m.AuthRoleRevokePermissionRequest("a", b"a", b"\0")
+    await member.change(revoke if user else m.AuthEnableRequest())
     assert isinstance(await reading, errors.AuthOldRevision)
 
 
 async def test_read_started_before_auth_was_enabled_is_rejected(member: LoneMember) -> None:
-    await member.change(AuthDisableRequest())
+    await member.change(m.AuthDisableRequest())
     member.driver.confirms = False
     reading = asyncio.ensure_future(
-        wait_for_result(member.parts.reader.read, RangeRequest(b"a"), None)
+        wait_for_result(member.parts.reader.read, m.RangeRequest(b"a"), None)
     )
     await asyncio.sleep(0)
-    await member.change(AuthEnableRequest())
+    await member.change(m.AuthEnableRequest())
     member.driver.confirm()
     assert isinstance(await reading, errors.UserEmpty)
 
@@ -303,21 +285,21 @@ async def test_read_started_before_auth_was_enabled_is_rejected(member: LoneMemb
 async def test_a_put_that_a_role_change_overtakes_is_proposed_again(member: LoneMember) -> None:
     parts = member.parts
     caller = member.auth.identify(await member.record_login("alice"), "")
-    await member.change(AuthRoleAddRequest("b"))
-    response = await parts.consensus.ask(PutRequest(b"a", b"1"), caller)
+    await member.change(m.AuthRoleAddRequest("b"))
+    response = await parts.consensus.ask(m.PutRequest(b"a", b"1"), caller)
     assert response.revision == 2
     with pytest.raises(errors.PermissionDenied):
-        await parts.consensus.ask(PutRequest(b"z", b"1"), caller)
-    await member.change(AuthUserDeleteRequest("alice"))
+        await parts.consensus.ask(m.PutRequest(b"z", b"1"), caller)
+    await member.change(m.AuthUserDeleteRequest("alice"))
     with pytest.raises(errors.AuthOldRevision):
-        await parts.consensus.ask(PutRequest(b"a", b"2"), caller)
+        await parts.consensus.ask(m.PutRequest(b"a", b"2"), caller)
     assert parts.replica.store.current_rev == 2
 
 
 def test_passwords_are_hidden_in_messages() -> None:
     for message in (
-        AuthenticateRequest("alice", ALICE_PASSWORD),
-        AuthUserAddRequest("alice", ALICE_PASSWORD, None, "hash-secret"),
+        m.AuthenticateRequest("alice", ALICE_PASSWORD),
+        m.AuthUserAddRequest("alice", ALICE_PASSWORD, None, "hash-secret"),
     ):
         assert "secret" not in repr(message)
         assert "alice" in repr(message)

@@ -11,57 +11,36 @@ import pytest
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.steps import SLICE_BYTES, keys_in_slice
 from esker.node.api import messages as m
-from esker.node.api.messages import (
-    AlarmMember,
-    AlarmRequest,
-    AlarmResponse,
-    Compare,
-    DeleteRangeResponse,
-    EmptyMessage,
-    HashResponse,
-    LeaseGrantRequest,
-    LeaseTimeToLiveResponse,
-    Member,
-    MemberListResponse,
-    PutRequest,
-    PutResponse,
-    RangeRequest,
-    RangeResponse,
-    RequestOp,
-    SnapshotResponse,
-    TxnRequest,
-    TxnResponse,
-)
 from esker.node.api.status import MalformedMessage
 from esker.node.codec.json_codec import JsonCodec, decoder
 from esker.node.codec.long_responses import ITEMS_IN_SLICE
 
 ACCEPTED: list[tuple[str, Any]] = [
-    ("", RangeRequest()),
-    (" \n", RangeRequest()),
-    ('{"key":"YQ=="} junk', RangeRequest(b"a")),
-    ('{"key":"YQ==","key":"Yg=="}', RangeRequest(b"b")),
-    ('{"key":"YQ","range_end":"_-8"}', RangeRequest(b"a", b"\xff\xef")),
-    ('{"key":"Y\\nQ==\\r\\n"}', RangeRequest(b"a")),
-    ('{"rangeEnd":"AA==","keysOnly":true}', RangeRequest(range_end=b"\0", keys_only=True)),
-    ('{"KEY":"YQ==","Key":"YQ==","nope":[{}]}', RangeRequest()),
-    ('{"key":null,"limit":null,"serializable":null}', RangeRequest()),
-    ('{"limit":5.0,"revision":1e1}', RangeRequest(limit=5, revision=10)),
-    ('{"limit":"5.0","revision":"-1e1"}', RangeRequest(limit=5, revision=-10)),
-    ('{"limit":9007199254740993.0}', RangeRequest(limit=9007199254740993)),
-    ('{"limit":"9223372036854775807"}', RangeRequest(limit=2**63 - 1)),
-    ('{"limit":-9223372036854775808}', RangeRequest(limit=-(2**63))),
-    ('{"sort_order":"DESCEND","sortTarget":3}', RangeRequest(sort_order=2, sort_target=3)),
-    ('{"sort_order":9}', RangeRequest(sort_order=9)),
-    ('{"key":"YQ==","lease":"7","prevKv":true}', PutRequest(b"a", lease=7, prev_kv=True)),
-    ('{"TTL":60,"ID":"-7"}', LeaseGrantRequest(60, -7)),
-    ('{"ttl":60,"id":7}', LeaseGrantRequest()),
-    ('{"memberID":"18446744073709551615"}', AlarmRequest(memberID=2**64 - 1)),
-    ('{"anything":1}', EmptyMessage()),
-    ('{"compare":null,"success":[{}]}', TxnRequest([], [RequestOp()])),
+    ("", m.RangeRequest()),
+    (" \n", m.RangeRequest()),
+    ('{"key":"YQ=="} junk', m.RangeRequest(b"a")),
+    ('{"key":"YQ==","key":"Yg=="}', m.RangeRequest(b"b")),
+    ('{"key":"YQ","range_end":"_-8"}', m.RangeRequest(b"a", b"\xff\xef")),
+    ('{"key":"Y\\nQ==\\r\\n"}', m.RangeRequest(b"a")),
+    ('{"rangeEnd":"AA==","keysOnly":true}', m.RangeRequest(range_end=b"\0", keys_only=True)),
+    ('{"KEY":"YQ==","Key":"YQ==","nope":[{}]}', m.RangeRequest()),
+    ('{"key":null,"limit":null,"serializable":null}', m.RangeRequest()),
+    ('{"limit":5.0,"revision":1e1}', m.RangeRequest(limit=5, revision=10)),
+    ('{"limit":"5.0","revision":"-1e1"}', m.RangeRequest(limit=5, revision=-10)),
+    ('{"limit":9007199254740993.0}', m.RangeRequest(limit=9007199254740993)),
+    ('{"limit":"9223372036854775807"}', m.RangeRequest(limit=2**63 - 1)),
+    ('{"limit":-9223372036854775808}', m.RangeRequest(limit=-(2**63))),
+    ('{"sort_order":"DESCEND","sortTarget":3}', m.RangeRequest(sort_order=2, sort_target=3)),
+    ('{"sort_order":9}', m.RangeRequest(sort_order=9)),
+    ('{"key":"YQ==","lease":"7","prevKv":true}', m.PutRequest(b"a", lease=7, prev_kv=True)),
+    ('{"TTL":60,"ID":"-7"}', m.LeaseGrantRequest(60, -7)),
+    ('{"ttl":60,"id":7}', m.LeaseGrantRequest()),
+    ('{"memberID":"18446744073709551615"}', m.AlarmRequest(memberID=2**64 - 1)),
+    ('{"anything":1}', m.EmptyMessage()),
+    ('{"compare":null,"success":[{}]}', m.TxnRequest([], [m.RequestOp()])),
     (
         '{"compare":[{"target":"LEASE","result":"NOT_EQUAL","lease":"5","value":null}]}',
-        TxnRequest([Compare(result=3, target=4, lease=5)]),
+        m.TxnRequest([m.Compare(result=3, target=4, lease=5)]),
     ),
 ]
 
@@ -72,7 +51,7 @@ def test_accepted() -> None:
 
 
 REJECTED: list[tuple[type, str]] = [
-    (RangeRequest, text)
+    (m.RangeRequest, text)
     for text in (
         "{",
         '{"key":"YQ==",}',
@@ -104,7 +83,7 @@ REJECTED: list[tuple[type, str]] = [
         '{"rangeEnd":"AA==","range_end":"AA=="}',
     )
 ] + [
-    (TxnRequest, text)
+    (m.TxnRequest, text)
     for text in (
         '{"compare":"no"}',
         '{"success":[null]}',
@@ -113,7 +92,10 @@ REJECTED: list[tuple[type, str]] = [
         '{"compare":[{"version":1,"value":""}]}',
     )
 ]
-REJECTED += [(AlarmRequest, '{"memberID":-1}'), (AlarmRequest, '{"memberID":18446744073709551616}')]
+REJECTED += [
+    (m.AlarmRequest, '{"memberID":-1}'),
+    (m.AlarmRequest, '{"memberID":18446744073709551616}'),
+]
 
 
 def test_rejected() -> None:
@@ -125,12 +107,12 @@ def test_rejected() -> None:
 @pytest.mark.parametrize("text", ['{"success":', '{"success":[{"request_txn":', '{"nope":['])
 def test_very_deep_nesting_is_rejected(text: str) -> None:
     with pytest.raises(MalformedMessage):
-        decoder(TxnRequest)(text.encode() * 3000)
+        decoder(m.TxnRequest)(text.encode() * 3000)
 
 
 def test_invalid_utf_8_is_rejected() -> None:
     with pytest.raises(MalformedMessage):
-        decoder(RangeRequest)(b'{"nope":"\xff"}')
+        decoder(m.RangeRequest)(b'{"nope":"\xff"}')
 
 
 CODEC = JsonCodec(1, 2, lambda: 3)
@@ -138,25 +120,25 @@ HEADER = '"header":{"cluster_id":"1","member_id":"2","revision":"9","raft_term":
 RESPONSES: list[tuple[Any, str]] = [
     # A field that is zero or empty is omitted, and a 64-bit number is a string.
     (
-        MemberListResponse(members=[Member(7)]),
+        m.MemberListResponse(members=[m.Member(7)]),
         '{"header":{"cluster_id":"1","member_id":"2","raft_term":"3"},"members":[{"ID":"7"}]}',
     ),
-    (AlarmResponse(9), f"{{{HEADER}}}"),
-    (LeaseTimeToLiveResponse(9, -7, -1), f'{{{HEADER},"ID":"-7","TTL":"-1"}}'),
+    (m.AlarmResponse(9), f"{{{HEADER}}}"),
+    (m.LeaseTimeToLiveResponse(9, -7, -1), f'{{{HEADER},"ID":"-7","TTL":"-1"}}'),
     (
-        LeaseTimeToLiveResponse(9, 1, 2, 3, [b"a", b""]),
+        m.LeaseTimeToLiveResponse(9, 1, 2, 3, [b"a", b""]),
         f'{{{HEADER},"ID":"1","TTL":"2","grantedTTL":"3","keys":["YQ==",""]}}',
     ),
     # A 32-bit number stays a number.
-    (HashResponse(9, 4294967295), f'{{{HEADER},"hash":4294967295}}'),
+    (m.HashResponse(9, 4294967295), f'{{{HEADER},"hash":4294967295}}'),
     # An enum is written by name, but an unknown one by number.
     (
-        AlarmResponse(9, [AlarmMember(2**64 - 1, 1), AlarmMember(0, 2), AlarmMember(4, 9)]),
+        m.AlarmResponse(9, [m.AlarmMember(2**64 - 1, 1), m.AlarmMember(0, 2), m.AlarmMember(4, 9)]),
         f'{{{HEADER},"alarms":[{{"memberID":"18446744073709551615","alarm":"NOSPACE"}},'
         '{"alarm":"CORRUPT"},{"memberID":"4","alarm":9}]}',
     ),
-    (EmptyMessage(), "{}"),
-    (SnapshotResponse(5, b"a"), '{"remaining_bytes":"5","blob":"YQ=="}'),
+    (m.EmptyMessage(), "{}"),
+    (m.SnapshotResponse(5, b"a"), '{"remaining_bytes":"5","blob":"YQ=="}'),
 ]
 
 
@@ -175,16 +157,18 @@ LARGE = [KeyValue(b"a", b"x" * (SLICE_BYTES // 2))] * 5
     ("response", "count"),
     [
         # The start, three slices, and the end.
-        (RangeResponse(9, SMALL, True, 7), 5),
-        (RangeResponse(9, LARGE, True, 7), 5),
+        (m.RangeResponse(9, SMALL, True, 7), 5),
+        (m.RangeResponse(9, LARGE, True, 7), 5),
         (
-            TxnResponse(
+            m.TxnResponse(
                 9,
                 True,
                 [
-                    RangeResponse(9, SMALL, True, 7),
-                    PutResponse(9, SMALL[0]),
-                    TxnResponse(9, True, [DeleteRangeResponse(9, 7, LARGE), RangeResponse(9)]),
+                    m.RangeResponse(9, SMALL, True, 7),
+                    m.PutResponse(9, SMALL[0]),
+                    m.TxnResponse(
+                        9, True, [m.DeleteRangeResponse(9, 7, LARGE), m.RangeResponse(9)]
+                    ),
                 ],
             ),
             9,

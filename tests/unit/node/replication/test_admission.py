@@ -8,20 +8,12 @@ from typing import Any
 import pytest
 
 from esker.mvcc.backend import BackendSize
+from esker.node.api import messages as m
 from esker.node.api.errors import (
     NoSpace,
     PermissionDenied,
     TooManyOps,
     TooManyRequests,
-)
-from esker.node.api.messages import (
-    Compare,
-    CompareTarget,
-    DeleteRangeRequest,
-    LeaseGrantRequest,
-    PutRequest,
-    RequestOp,
-    TxnRequest,
 )
 from esker.node.apply.requests import Identity
 from esker.node.replication import admission
@@ -45,7 +37,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     for number in range(KEYS):
         machine.put(b"%02d" % number)
     for number in range(1, KEYS, 2):
-        machine.apply(DeleteRangeRequest(b"%02d" % number))
+        machine.apply(m.DeleteRangeRequest(b"%02d" % number))
     return machine
 
 
@@ -70,13 +62,13 @@ def test_a_full_database_rejects_only_requests_that_add_to_it(machine: Machine) 
     full = new_admission(machine, 743)
     rejected: list[bool] = []
     full.full_observers.append(lambda needed: rejected.append(True))
-    assert full.admit(PutRequest(b"k")) is not None
-    assert full.admit(LeaseGrantRequest(5, 5)) is None
+    assert full.admit(m.PutRequest(b"k")) is not None
+    assert full.admit(m.LeaseGrantRequest(5, 5)) is None
     assert rejected == [True]
     larger = new_admission(machine, 5000)
-    assert isinstance(larger.admit(LeaseGrantRequest(5, 5)), NoSpace)
-    assert larger.admit(DeleteRangeRequest(b"a")) is None
-    assert larger.admit(TxnRequest()) is None
+    assert isinstance(larger.admit(m.LeaseGrantRequest(5, 5)), NoSpace)
+    assert larger.admit(m.DeleteRangeRequest(b"a")) is None
+    assert larger.admit(m.TxnRequest()) is None
 
 
 @pytest.mark.parametrize(
@@ -96,7 +88,7 @@ def test_a_write_waits_only_if_room_is_short_and_compaction_would_help(
     delays: list[float] = []
     pacing = Pacing(10, lambda: int(history * percent), delays.append)
     admit = new_admission(machine, int(used * percent), 100 * percent, pacing).admit
-    request = PutRequest(b"k", bytes(int(size * percent)))
+    request = m.PutRequest(b"k", bytes(int(size * percent)))
     assert (type(admit(request)), type(admit(request, waited=True))) == (first, second)
     assert len(delays) == (first is float)
 
@@ -109,7 +101,7 @@ def test_a_write_without_permission_does_not_raise_the_alarm(
     full = new_admission(machine)
     needed: list[int] = []
     full.full_observers.append(needed.append)
-    request = PutRequest(b"large", ignore_value=True)
+    request = m.PutRequest(b"large", ignore_value=True)
     assert isinstance(full.admit(request, Identity("stranger", 1)), PermissionDenied)
     assert isinstance(full.admit(request, Identity("owner", 1)), NoSpace)
     assert needed == [256 + 905]
@@ -118,11 +110,11 @@ def test_a_write_without_permission_does_not_raise_the_alarm(
 # -- reach
 
 
-def compare(key: bytes, range_end: bytes = b"") -> Compare:
-    return Compare(target=CompareTarget.VERSION, key=key, range_end=range_end)
+def compare(key: bytes, range_end: bytes = b"") -> m.Compare:
+    return m.Compare(target=m.CompareTarget.VERSION, key=key, range_end=range_end)
 
 
-def allowed(machine: Machine, request: TxnRequest) -> bool:
+def allowed(machine: Machine, request: m.TxnRequest) -> bool:
     try:
         check_reach(machine.store, request)
     except TooManyOps:
@@ -132,23 +124,23 @@ def allowed(machine: Machine, request: TxnRequest) -> bool:
 
 def test_some_keys_may_be_looked_at_again(machine: Machine) -> None:
     again = [compare(b"%02d" % number, b"%02d" % (number + 10)) for number in (0, 20)]
-    assert allowed(machine, TxnRequest([compare(*EVERYTHING), *again]))
-    assert not allowed(machine, TxnRequest([compare(*EVERYTHING), *again, compare(b"49", b"5")]))
+    assert allowed(machine, m.TxnRequest([compare(*EVERYTHING), *again]))
+    assert not allowed(machine, m.TxnRequest([compare(*EVERYTHING), *again, compare(b"49", b"5")]))
 
 
 def test_a_large_prefix_may_be_compared_and_then_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "REPEATED_KEYS_MAX", 0)
     machine = Machine()
     machine.put(b"a")
-    assert allowed(machine, TxnRequest([compare(*EVERYTHING)] * 2, [range_op(*EVERYTHING)]))
-    assert not allowed(machine, TxnRequest([compare(*EVERYTHING)] * 9))
+    assert allowed(machine, m.TxnRequest([compare(*EVERYTHING)] * 2, [range_op(*EVERYTHING)]))
+    assert not allowed(machine, m.TxnRequest([compare(*EVERYTHING)] * 9))
 
 
 def test_the_path_that_looks_at_most_decides(machine: Machine) -> None:
-    nested = RequestOp(request_txn=TxnRequest([compare(*EVERYTHING)]))
-    assert allowed(machine, TxnRequest(success=[nested], failure=[nested]))
-    assert not allowed(machine, TxnRequest([compare(*EVERYTHING)], failure=[nested]))
-    assert not allowed(machine, TxnRequest(success=[nested, nested]))
+    nested = m.RequestOp(request_txn=m.TxnRequest([compare(*EVERYTHING)]))
+    assert allowed(machine, m.TxnRequest(success=[nested], failure=[nested]))
+    assert not allowed(machine, m.TxnRequest([compare(*EVERYTHING)], failure=[nested]))
+    assert not allowed(machine, m.TxnRequest(success=[nested, nested]))
 
 
 @pytest.mark.parametrize(
@@ -168,7 +160,7 @@ def test_a_range_counts_as_far_as_it_reads(
     machine: Machine, fields: dict[str, Any], may: bool
 ) -> None:
     ranges = [range_op(*EVERYTHING, **fields)] * 2
-    assert allowed(machine, TxnRequest([compare(*EVERYTHING)], ranges)) == may
+    assert allowed(machine, m.TxnRequest([compare(*EVERYTHING)], ranges)) == may
 
 
 # -- the write window, of which a write takes its size until `applied` is called

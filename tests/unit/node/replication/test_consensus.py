@@ -9,18 +9,9 @@ from unittest.mock import patch
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
+from esker.node.api import messages as m
 from esker.node.api.errors import LeaderFailed, NoLeader, RequestTimedOut, TooManyRequests
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import (
-    DeleteRangeRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    Member,
-    PutRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.apply.requests import Identity, encode
 from esker.node.replication.proposals import Proposals
@@ -35,8 +26,8 @@ async def test_a_new_proposal_does_not_overtake_a_held_one(member: LoneMember) -
     consensus = member.parts.consensus
     responses: list[object] = []
     with patch.object(member.driver, "propose", side_effect=ProposalDropped("a transfer")):
-        consensus.propose(PutRequest(b"key", b"first"), lambda _: responses.append("first"))
-    consensus.propose(PutRequest(b"key", b"second"), lambda _: responses.append("second"))
+        consensus.propose(m.PutRequest(b"key", b"first"), lambda _: responses.append("first"))
+    consensus.propose(m.PutRequest(b"key", b"second"), lambda _: responses.append("second"))
     consensus.sweep()
     member.driver.apply()
     assert responses == ["first", "second"]
@@ -49,7 +40,7 @@ async def test_revocations_are_admitted_behind_twice_the_backlog(
     member.driver.commit_index = member.parts.replica.applied_index + backlog
     rejections: list[object] = []
     with patch.object(member.driver, "propose") as propose:
-        for request in (PutRequest(b"key"), LeaseRevokeRequest(1), LeaseExpireRequest(1)):
+        for request in (m.PutRequest(b"key"), m.LeaseRevokeRequest(1), LeaseExpireRequest(1)):
             member.parts.consensus.propose(request, rejections.append)
     assert propose.call_count == admitted
     assert list(map(type, rejections)) == [TooManyRequests] * (3 - admitted)
@@ -60,10 +51,10 @@ async def test_unapplied_requests_count_whatever_the_present_permissions(
 ) -> None:
     """An entry before them may grant the permission."""
     consensus, auth = member.parts.consensus, member.parts.replica.applier.auth
-    consensus.propose(LeaseRevokeRequest(7), lambda _: None, Identity("nobody", auth.revision))
+    consensus.propose(m.LeaseRevokeRequest(7), lambda _: None, Identity("nobody", auth.revision))
     with patch.object(auth, "enabled", True):
-        assert consensus.unapplied(LeaseRevokeRequest) == [LeaseRevokeRequest(7)]
-    assert consensus.unapplied(LeaseGrantRequest) == []
+        assert consensus.unapplied(m.LeaseRevokeRequest) == [m.LeaseRevokeRequest(7)]
+    assert consensus.unapplied(m.LeaseGrantRequest) == []
 
 
 def test_proposals_forwarded_to_a_dead_leader_are_lost() -> None:
@@ -112,8 +103,8 @@ async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn(
     but not all of them, and not when they start again.
     """
     parts = member.parts
-    everything = RequestOp(request_range=RangeRequest(b"\0", b"\0"))
-    request = TxnRequest([], [put_op(b"k", b"v"), everything])
+    everything = m.RequestOp(request_range=m.RangeRequest(b"\0", b"\0"))
+    request = m.TxnRequest([], [put_op(b"k", b"v"), everything])
     data = encode(1 << 60, request)
     assert parts.replica.apply([CommittedEntry(1, 2, data, request)]) == 1
     assert (parts.replica.store.counts.puts, parts.replica.store.counts.ranges) == (1, 0)
@@ -125,7 +116,7 @@ async def test_only_the_member_with_the_client_reads_the_ranges_of_a_txn(
 
 async def member_with_keys() -> LoneMember:
     member = LoneMember()
-    await member.change(*(PutRequest(b"%05d" % number) for number in range(KEYS)))
+    await member.change(*(m.PutRequest(b"%05d" % number) for number in range(KEYS)))
     return member
 
 
@@ -134,9 +125,9 @@ async def test_a_long_entry_takes_several_loop_iterations_and_is_one_revision() 
     parts = member.parts
     revision, index = parts.replica.store.current_rev, parts.replica.applied_index
     results: list[Any] = []
-    parts.consensus.propose(PutRequest(b"a"), results.append)
-    parts.consensus.propose(DeleteRangeRequest(b"0", b"1"), results.append)
-    parts.consensus.propose(PutRequest(b"b"), results.append)
+    parts.consensus.propose(m.PutRequest(b"a"), results.append)
+    parts.consensus.propose(m.DeleteRangeRequest(b"0", b"1"), results.append)
+    parts.consensus.propose(m.PutRequest(b"b"), results.append)
     turns = 0
     while len(results) < 3:
         await asyncio.sleep(0)
@@ -155,7 +146,7 @@ async def test_a_change_of_the_configuration_is_committed_without_a_later_entry(
 ) -> None:
     """Hashes, copies and compactions wait for such a commit, also when no client writes."""
     replica, committed = member.parts.replica, list[int]()
-    entry = CommittedEntry(1, 2, b"", MemberChange(1, ChangeKind.ADD, Member(6, peerURLs=["u"])))
+    entry = CommittedEntry(1, 2, b"", MemberChange(1, ChangeKind.ADD, m.Member(6, peerURLs=["u"])))
     replica.apply_conf_change(entry, lambda accepted: ConfState(voters=(5, 6)))
     replica.backend.force_commit(lambda: committed.append(replica.backend.durable_index))
     assert committed == [1]
@@ -165,7 +156,7 @@ async def test_many_entries_take_several_loop_iterations(monkeypatch: pytest.Mon
     """Each of them is short, but together they would stop the event loop for too long."""
     monkeypatch.setattr("esker.node.replication.replica.ITERATION_SECONDS", 0.0)
     replica = LoneMember().parts.replica
-    requests = [PutRequest(b"%d" % number) for number in range(3)]
+    requests = [m.PutRequest(b"%d" % number) for number in range(3)]
     entries = [
         CommittedEntry(index, 2, encode(index, request), request)
         for index, request in enumerate(requests, 1)

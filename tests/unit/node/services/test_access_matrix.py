@@ -15,20 +15,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from esker.node.api import messages as m
 from esker.node.api import rpcs
 from esker.node.api.log_messages import UserAddRequest
-from esker.node.api.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthUserGrantRoleRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    LeaseRevokeResponse,
-    Permission,
-    PermissionType,
-    PutRequest,
-)
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.apply.schema import TABLES
 from tests.unit.node.auth_fixture import HASH, new_user
@@ -193,10 +182,10 @@ TABLE = [
 ]
 
 ROLES = {
-    "reader": [PermissionType.READ],
-    "writer": [PermissionType.WRITE],
-    "both": [PermissionType.READ, PermissionType.WRITE],
-    "other": [PermissionType.READ],
+    "reader": [m.PermissionType.READ],
+    "writer": [m.PermissionType.WRITE],
+    "both": [m.PermissionType.READ, m.PermissionType.WRITE],
+    "other": [m.PermissionType.READ],
 }
 
 
@@ -204,21 +193,21 @@ ROLES = {
 async def guarded() -> AsyncIterator[LoneMember]:
     """Leases: 7 holds the keys z and ka, 8 only kb."""
     member = LoneMember()
-    await member.change(UserAddRequest("root", HASH), AuthUserGrantRoleRequest("root", "root"))
+    await member.change(UserAddRequest("root", HASH), m.AuthUserGrantRoleRequest("root", "root"))
     await member.change(UserAddRequest("plain", HASH))
     for role, types in ROLES.items():
-        await member.change(*new_user(role, *(Permission(each, b"k", b"l") for each in types)))
+        await member.change(*new_user(role, *(m.Permission(each, b"k", b"l") for each in types)))
     # The same range is granted once: reading and writing it are two grants of two ranges.
     await member.change(
-        AuthRoleGrantPermissionRequest("both", Permission(PermissionType.READ, b"k", b"kk")),
-        AuthRoleGrantPermissionRequest("both", Permission(PermissionType.READ, b"kk", b"l")),
-        LeaseGrantRequest(60, 7),
-        LeaseGrantRequest(60, 8),
-        PutRequest(b"ka", b"", 7),
-        PutRequest(b"z", b"", 7),
-        PutRequest(b"kb", b"", 8),
-        PutRequest(b"k/led/8", b""),
-        AuthEnableRequest(),
+        m.AuthRoleGrantPermissionRequest("both", m.Permission(m.PermissionType.READ, b"k", b"kk")),
+        m.AuthRoleGrantPermissionRequest("both", m.Permission(m.PermissionType.READ, b"kk", b"l")),
+        m.LeaseGrantRequest(60, 7),
+        m.LeaseGrantRequest(60, 8),
+        m.PutRequest(b"ka", b"", 7),
+        m.PutRequest(b"z", b"", 7),
+        m.PutRequest(b"kb", b"", 8),
+        m.PutRequest(b"k/led/8", b""),
+        m.AuthEnableRequest(),
     )
     await member.start()
     yield member
@@ -290,10 +279,10 @@ async def test_a_denied_revocation_stays_out_of_the_log(member: LoneMember) -> N
 
 async def test_a_member_catches_up_before_it_denies_a_revocation(member: LoneMember) -> None:
     results: asyncio.Queue[object] = asyncio.Queue()
-    member.parts.consensus.propose(PutRequest(b"z", b"detached"), lambda _: None, CLUSTER)
+    member.parts.consensus.propose(m.PutRequest(b"z", b"detached"), lambda _: None, CLUSTER)
     revoke = member.methods[rpcs.LEASE_REVOKE.name].handler
-    revoke(LeaseRevokeRequest(7), Identity("writer", member.auth.revision), results.put_nowait)
-    assert isinstance(await results.get(), LeaseRevokeResponse)
+    revoke(m.LeaseRevokeRequest(7), Identity("writer", member.auth.revision), results.put_nowait)
+    assert isinstance(await results.get(), m.LeaseRevokeResponse)
 
 
 INVALID = {
@@ -314,7 +303,7 @@ async def test_keys_are_checked_before_the_user(member: LoneMember, token: str) 
 
 async def test_no_credentials_are_needed_with_auth_disabled(member: LoneMember) -> None:
     for row in TABLE:
-        await member.change(AuthDisableRequest())
+        await member.change(m.AuthDisableRequest())
         if row.path == "/election/observe":  # An earlier row has deleted the leader.
-            await member.change(PutRequest(b"k/led/8"))
+            await member.change(m.PutRequest(b"k/led/8"))
         assert auth_error(await member.ask(row.path, row.body, "root.8")) == "", row

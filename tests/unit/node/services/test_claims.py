@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from esker.node.api import messages as m
 from esker.node.api.errors import (
     AuthOldRevision,
     ClaimFailed,
@@ -18,27 +19,6 @@ from esker.node.api.errors import (
     UserEmpty,
 )
 from esker.node.api.log_messages import UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleDeleteRequest,
-    AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest,
-    CampaignRequest,
-    LeaderKey,
-    LeaderRequest,
-    LeaderResponse,
-    LeaseGrantRequest,
-    LockRequest,
-    LockResponse,
-    Permission,
-    PermissionType,
-    ProclaimRequest,
-    PutRequest,
-    ResignRequest,
-    RevisionResponse,
-    UnlockRequest,
-)
 from esker.node.apply.requests import CLUSTER, Caller, Identity, Request
 from esker.node.services.claims import Claims
 from esker.node.services.election import ElectionService
@@ -62,27 +42,27 @@ class Clients:
         self.locks = LockService(kv, claims)
         self.elections = ElectionService(parts.access, claims, parts.watches)
 
-    async def lock(self, lease: int, caller: Caller = None) -> LockResponse:
-        return await self.locks.lock(LockRequest(b"m", lease), caller)
+    async def lock(self, lease: int, caller: Caller = None) -> m.LockResponse:
+        return await self.locks.lock(m.LockRequest(b"m", lease), caller)
 
-    async def unlock(self, key: bytes, caller: Caller = None) -> RevisionResponse:
-        return await self.locks.unlock(UnlockRequest(key), caller)
+    async def unlock(self, key: bytes, caller: Caller = None) -> m.RevisionResponse:
+        return await self.locks.unlock(m.UnlockRequest(key), caller)
 
-    async def campaign(self, value: bytes, caller: Caller = None) -> LeaderKey:
-        won = await self.elections.campaign(CampaignRequest(b"m", 7, value), caller)
+    async def campaign(self, value: bytes, caller: Caller = None) -> m.LeaderKey:
+        won = await self.elections.campaign(m.CampaignRequest(b"m", 7, value), caller)
         assert won.leader is not None
         return won.leader
 
-    async def proclaim(self, leader: LeaderKey, value: bytes, caller: Caller = None) -> None:
-        await self.elections.proclaim(ProclaimRequest(leader, value), caller)
+    async def proclaim(self, leader: m.LeaderKey, value: bytes, caller: Caller = None) -> None:
+        await self.elections.proclaim(m.ProclaimRequest(leader, value), caller)
 
-    def observe(self, caller: Caller = None) -> AsyncIterator[LeaderResponse]:
-        return self.elections.observe(LeaderRequest(b"m"), caller)
+    def observe(self, caller: Caller = None) -> AsyncIterator[m.LeaderResponse]:
+        return self.elections.observe(m.LeaderRequest(b"m"), caller)
 
 
 async def test_a_client_stops_waiting_when_its_key_was_deleted(member: LoneMember) -> None:
     clients = Clients(member)
-    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
+    await member.change(m.LeaseGrantRequest(60, 7), m.LeaseGrantRequest(60, 8))
     await clients.lock(7)
     waiting = asyncio.create_task(clients.lock(8))
     await turns(ITERATIONS)
@@ -93,9 +73,9 @@ async def test_a_client_stops_waiting_when_its_key_was_deleted(member: LoneMembe
 
 async def test_a_leader_that_names_no_lease_keeps_its_own(member: LoneMember) -> None:
     clients = Clients(member)
-    await member.change(LeaseGrantRequest(60, 7))
+    await member.change(m.LeaseGrantRequest(60, 7))
     leader = await clients.campaign(b"1")
-    await clients.proclaim(LeaderKey(b"m", leader.key, leader.rev), b"2")
+    await clients.proclaim(m.LeaderKey(b"m", leader.key, leader.rev), b"2")
     (kv,) = member.parts.replica.store.range(leader.key).kvs
     assert (kv.value, kv.lease) == (b"2", 7)
 
@@ -104,12 +84,12 @@ async def test_a_claim_without_a_key_is_rejected_before_the_log(member: LoneMemb
     """A leader ignores forwarded requests that no member could apply, so there would be no
     response.
     """
-    await member.change(PutRequest(b"k", b"v"))
+    await member.change(m.PutRequest(b"k", b"v"))
     before = member.driver.commit_index
-    clients, leader = Clients(member), LeaderKey(b"m", rev=1)
+    clients, leader = Clients(member), m.LeaderKey(b"m", rev=1)
     for pending in (
         clients.proclaim(leader, b"v"),
-        clients.elections.resign(ResignRequest(leader), None),
+        clients.elections.resign(m.ResignRequest(leader), None),
         clients.unlock(b""),
     ):
         with pytest.raises(KeyNotProvided):
@@ -124,7 +104,7 @@ async def test_a_claim_without_a_key_is_rejected_before_the_log(member: LoneMemb
 async def test_a_client_that_leaves_at_any_moment_holds_no_lock(lease: int) -> None:
     for after in range(ITERATIONS):
         member = LoneMember()
-        await member.change(LeaseGrantRequest(60, 8))
+        await member.change(m.LeaseGrantRequest(60, 8))
         locking = asyncio.create_task(Clients(member).lock(lease))
         await turns(after)
         locking.cancel()
@@ -141,7 +121,7 @@ async def test_a_waiter_leaves_nothing_when_it_leaves_or_the_member_stops(
     for after in range(ITERATIONS + 6):
         member = LoneMember()
         clients, replica = Clients(member), member.parts.replica
-        await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
+        await member.change(m.LeaseGrantRequest(60, 7), m.LeaseGrantRequest(60, 8))
         first = await clients.lock(7)
         waiting = asyncio.create_task(clients.lock(lease))
         await turns(after)
@@ -171,11 +151,11 @@ async def test_a_stopping_member_responds_to_waiting_clients(member: LoneMember,
 # -- users and roles that change while a client waits
 
 
-PERMISSION = Permission(PermissionType.READWRITE, b"m/", b"m0")
+PERMISSION = m.Permission(m.PermissionType.READWRITE, b"m/", b"m0")
 GONE = (
-    AuthUserDeleteRequest("alice"),
+    m.AuthUserDeleteRequest("alice"),
     UserAddRequest("alice", HASH),
-    AuthUserGrantRoleRequest("alice", "alice"),
+    m.AuthUserGrantRoleRequest("alice", "alice"),
 )
 """After these requests there is a new user alice with the same permissions."""
 
@@ -183,14 +163,15 @@ GONE = (
 async def guarded() -> LoneMember:
     """Authentication is on, and alice may claim `m`."""
     member = LoneMember()
-    await member.change(LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8))
+    await member.change(m.LeaseGrantRequest(60, 7), m.LeaseGrantRequest(60, 8))
     await member.change(*new_user("alice", PERMISSION), *ENABLE_AUTH)
     return member
 
 
 @pytest.mark.parametrize("lease", [8, 0])
 @pytest.mark.parametrize(
-    "change", [GONE, (UserChangePasswordRequest("alice", HASH),), (AuthRoleDeleteRequest("alice"),)]
+    "change",
+    [GONE, (UserChangePasswordRequest("alice", HASH),), (m.AuthRoleDeleteRequest("alice"),)],
 )
 async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     change: tuple[Request, ...], lease: int
@@ -210,15 +191,15 @@ async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
 
 
 @pytest.mark.parametrize(
-    "change", [GONE, (AuthRoleDeleteRequest("alice"),), (AuthEnableRequest(),)]
+    "change", [GONE, (m.AuthRoleDeleteRequest("alice"),), (m.AuthEnableRequest(),)]
 )
 async def test_an_observer_without_permission_gets_no_more_values(
     change: tuple[Request, ...],
 ) -> None:
     member = await guarded()
     clients, caller = Clients(member), Identity("alice", member.auth.revision)
-    if is_anonymous := change == (AuthEnableRequest(),):
-        await member.change(AuthDisableRequest())
+    if is_anonymous := change == (m.AuthEnableRequest(),):
+        await member.change(m.AuthDisableRequest())
     leader = await clients.campaign(b"one", CLUSTER)
     leaders = clients.observe(None if is_anonymous else caller)
     assert (await anext(leaders)).kv.value == b"one"

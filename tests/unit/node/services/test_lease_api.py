@@ -11,17 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from esker.node.api import errors
-from esker.node.api.messages import (
-    EmptyMessage,
-    LeaseGrantRequest,
-    LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse,
-    LeaseStatus,
-    LeaseTimeToLiveRequest,
-    Member,
-    Permission,
-    PutRequest,
-)
+from esker.node.api import messages as m
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.lease.renewal import TimeToLiveReply
 from esker.node.runtime.callbacks import wait_for_result
@@ -32,7 +22,7 @@ from tests.unit.node.auth_fixture import ENABLE_AUTH, READWRITE, new_user
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import until
 
-FORBIDDEN = PutRequest(b"b", lease=7)
+FORBIDDEN = m.PutRequest(b"b", lease=7)
 """Attaches a key to lease 7 that alice may neither read nor write."""
 
 
@@ -41,16 +31,16 @@ async def member() -> LoneMember:
     """A leader whose clock stands still. Leases 7 and 8 have 60 s, and 7 has the key a."""
     member = LoneMember()
     member.parts.leases.clock.now = lambda: 0
-    await member.change(PutRequest(b"first"))  # The first entry of a term starts the clock.
+    await member.change(m.PutRequest(b"first"))  # The first entry of a term starts the clock.
     await member.change(
-        LeaseGrantRequest(60, 7), LeaseGrantRequest(60, 8), PutRequest(b"a", lease=7)
+        m.LeaseGrantRequest(60, 7), m.LeaseGrantRequest(60, 8), m.PutRequest(b"a", lease=7)
     )
     return member
 
 
 async def log_in(member: LoneMember) -> tuple[Identity, str]:
     """Enable authentication. Returns the identity and token of alice, who may use only key a."""
-    await member.change(*new_user("alice", Permission(READWRITE, b"a")), *ENABLE_AUTH)
+    await member.change(*new_user("alice", m.Permission(READWRITE, b"a")), *ENABLE_AUTH)
     return Identity("alice", member.auth.revision), await member.record_login("alice")
 
 
@@ -67,7 +57,7 @@ class FakeSink:
         self.responses: list[tuple[int, int]] = []
         self.errors: list[type[Exception] | None] = []
 
-    def send(self, responses: Sequence[LeaseKeepAliveResponse]) -> None:
+    def send(self, responses: Sequence[m.LeaseKeepAliveResponse]) -> None:
         self.responses += [(response.ID, response.TTL) for response in responses]
 
     def finish(self, error: Exception | None = None) -> None:
@@ -93,7 +83,7 @@ def stream(member: LoneMember, token: str = "") -> tuple[KeepAliveStream, FakeSi
 
 def renew(session: KeepAliveStream, *numbers: int, end: bool = True) -> None:
     for number in numbers:
-        session.receive(LeaseKeepAliveRequest(number))
+        session.receive(m.LeaseKeepAliveRequest(number))
     if end:
         session.end_of_input()
 
@@ -103,7 +93,7 @@ def renew(session: KeepAliveStream, *numbers: int, end: bool = True) -> None:
 
 async def grant(member: LoneMember, ttl: int, number: int = 0) -> Any:
     return await wait_for_result(
-        partial(service(member).grant, LeaseGrantRequest(ttl, number), None)
+        partial(service(member).grant, m.LeaseGrantRequest(ttl, number), None)
     )
 
 
@@ -115,11 +105,11 @@ async def test_time_to_live(member: LoneMember) -> None:
     await member.change(FORBIDDEN)
     member.parts.leases.clock.now = lambda: 1000
     lease = service(member)
-    response = await lease.time_to_live(LeaseTimeToLiveRequest(7), None)
+    response = await lease.time_to_live(m.LeaseTimeToLiveRequest(7), None)
     assert (response.ID, response.TTL, response.grantedTTL, response.keys) == (7, 59, 60, [])
-    response = await lease.time_to_live(LeaseTimeToLiveRequest(7, True), None)
+    response = await lease.time_to_live(m.LeaseTimeToLiveRequest(7, True), None)
     assert response.keys == [b"a", b"b"]
-    unknown = await lease.time_to_live(LeaseTimeToLiveRequest(9, True), None)
+    unknown = await lease.time_to_live(m.LeaseTimeToLiveRequest(9, True), None)
     assert (unknown.ID, unknown.TTL, unknown.grantedTTL, unknown.keys) == (9, -1, 0, [])
 
 
@@ -129,7 +119,7 @@ async def test_a_lagging_member_catches_up_before_it_lists_the_keys(member: Lone
     member.parts.consensus.propose(FORBIDDEN, lambda _: None)
     member.driver.confirm = Mock(wraps=member.driver.confirm)
     listing = asyncio.create_task(
-        service(member).time_to_live(LeaseTimeToLiveRequest(7, True), None)
+        service(member).time_to_live(m.LeaseTimeToLiveRequest(7, True), None)
     )
     await until(lambda: member.driver.confirm.called)
     member.driver.resume()
@@ -138,13 +128,16 @@ async def test_a_lagging_member_catches_up_before_it_lists_the_keys(member: Lone
 
 async def test_keys_and_leases_need_permission_to_read_the_keys(member: LoneMember) -> None:
     lease, (alice, _) = service(member), await log_in(member)
-    assert (await lease.leases(EmptyMessage(), alice)).leases == [LeaseStatus(7), LeaseStatus(8)]
+    assert (await lease.leases(m.EmptyMessage(), alice)).leases == [
+        m.LeaseStatus(7),
+        m.LeaseStatus(8),
+    ]
     await member.change(FORBIDDEN)
-    assert (await lease.time_to_live(LeaseTimeToLiveRequest(7), alice)).TTL == 60
+    assert (await lease.time_to_live(m.LeaseTimeToLiveRequest(7), alice)).TTL == 60
     with pytest.raises(errors.PermissionDenied):
-        await lease.time_to_live(LeaseTimeToLiveRequest(7, True), alice)
+        await lease.time_to_live(m.LeaseTimeToLiveRequest(7, True), alice)
     with pytest.raises(errors.PermissionDenied):
-        await lease.leases(EmptyMessage(), alice)
+        await lease.leases(m.EmptyMessage(), alice)
 
 
 # -- the stream
@@ -194,7 +187,7 @@ async def test_permission_is_judged_by_what_the_leader_knows(member: LoneMember)
 
 
 async def test_a_learner_renews_nothing(member: LoneMember) -> None:
-    member.set_members(Member(MEMBER, isLearner=True), Member(6))
+    member.set_members(m.Member(MEMBER, isLearner=True), m.Member(6))
     session, sink = stream(member)
     renew(session, 7, end=False)
     assert (sink.responses, sink.errors) == ([], [errors.UnsupportedForLearner])

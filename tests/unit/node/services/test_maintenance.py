@@ -10,15 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.messages import (
-    AlarmAction,
-    AlarmRequest,
-    AlarmType,
-    CompactionRequest,
-    EmptyMessage,
-    Member,
-    PutRequest,
-)
+from esker.node.api import messages as m
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.maintenance import ALARMS_MAX
 from esker.node.space.alarm import SpaceAlarm
@@ -30,7 +22,7 @@ async def test_the_number_of_raised_alarms_is_limited() -> None:
     """Each alarm makes later requests for alarms longer. They can still be cleared."""
     async with LoneMember() as member:
         for number in range(1, ALARMS_MAX + 1):
-            await member.change(AlarmRequest(AlarmAction.ACTIVATE, number, AlarmType.NOSPACE))
+            await member.change(m.AlarmRequest(m.AlarmAction.ACTIVATE, number, m.AlarmType.NOSPACE))
         alarm = {"memberID": "5000", "alarm": "NOSPACE"}
         status, response = await member.ask("/maintenance/alarm", {"action": "ACTIVATE", **alarm})
         assert (status, response["message"]) == (400, "etcdserver: 1000 alarms are already raised")
@@ -51,7 +43,7 @@ async def test_the_named_member_serves_the_request(target: int) -> None:
     for each in members.values():
         each.parts.database.defragment = AsyncMock()
     member = members[MEMBER]
-    member.set_members(*map(Member, members))
+    member.set_members(*map(m.Member, members))
     member.parts.transport.call = lambda to, kind, body, _: members[to].peer_rpc.serve(
         MEMBER, kind, body
     )
@@ -120,7 +112,7 @@ def defragment(member: LoneMember) -> asyncio.Task[int]:
 
     async def call() -> int:
         handler = member.methods["Maintenance/Defragment"].handler
-        await wait_for_result(lambda done: handler(EmptyMessage(), None, done))
+        await wait_for_result(lambda done: handler(m.EmptyMessage(), None, done))
         (revision,) = found
         return revision
 
@@ -128,9 +120,9 @@ def defragment(member: LoneMember) -> asyncio.Task[int]:
 
 
 async def test_a_lagging_member_applies_the_compaction_first(member: LoneMember) -> None:
-    await member.change(PutRequest(b"a", b"1"), PutRequest(b"a", b"2"))
+    await member.change(m.PutRequest(b"a", b"1"), m.PutRequest(b"a", b"2"))
     member.driver.applies = False
-    member.parts.consensus.propose(CompactionRequest(3), lambda result: None)
+    member.parts.consensus.propose(m.CompactionRequest(3), lambda result: None)
     defragmenting = defragment(member)
     await turns(20)
     member.driver.resume()
