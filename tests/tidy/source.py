@@ -21,12 +21,15 @@ IN_ONE_PROCESS = pytest.mark.xdist_group("tidy")
 class Module:
     name: str
     path: Path
-    tree: ast.Module
+
+    @cached_property
+    def text(self) -> str:
+        return (ROOT / self.path).read_text()
 
     @cached_property
     def nodes(self) -> list[ast.AST]:
-        """All nodes of the tree. Walking the tree takes longer than most rules need."""
-        return list(ast.walk(self.tree))
+        """All nodes of the syntax tree. Parsing is slow, so rules look at `text` first."""
+        return list(ast.walk(ast.parse(self.text, str(self.path))))
 
 
 @cache
@@ -51,7 +54,7 @@ def module(path: Path) -> Module:
     """The module in the file `path`, which is relative to the root."""
     parts = path.with_suffix("").parts
     name = ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-    return Module(short(name), path, ast.parse((ROOT / path).read_text(), str(path)))
+    return Module(short(name), path)
 
 
 @cache

@@ -13,7 +13,7 @@ pytestmark = IN_ONE_PROCESS
 def hit_names() -> set[str]:
     """Names that the source hits; `f"{...}.after_x"` stands for every registered name that fits."""
     found: set[str] = set()
-    for module in modules(*PACKAGES):
+    for module in (each for each in modules(*PACKAGES) if "hit(" in each.text):
         for node in module.nodes:
             if not isinstance(node, ast.Call) or not node.args:
                 continue

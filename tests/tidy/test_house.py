@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from tests.tidy.source import IN_ONE_PROCESS, ROOT, Module, all_modules, files
+from tests.tidy.source import IN_ONE_PROCESS, ROOT, files, modules
 
 pytestmark = IN_ONE_PROCESS
 
@@ -15,11 +15,7 @@ TEXTS = [path for path in files() if path.suffix not in {".png", ".ico", ".db", 
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
 # Split, so that this file does not contain what it looks for.
-LOCAL_PATH = re.compile(r"(?<![\w.])/(?:home|root|work|Users)/\w|\.\./share" r"d\b")
-
-
-def is_test(module: Module) -> bool:
-    return module.path.parts[0] == "tests"
+LOCAL_PATH = re.compile(r"/(?:(?<![\w.]/)(?:home|root|work|Users)/\w|(?<=\.\./)share" r"d\b)")
 
 
 def named_calls(node: ast.AST) -> set[str]:
@@ -49,7 +45,7 @@ def timing_assertions(nodes: Iterable[ast.AST]) -> Iterator[int]:
 
 
 def test_no_test_asserts_an_upper_bound_on_time() -> None:
-    tests = filter(is_test, all_modules())
+    tests = [each for each in modules("tests") if any(f"{name}(" in each.text for name in CLOCKS)]
     assert [f"{each.path}:{line}" for each in tests for line in timing_assertions(each.nodes)] == []
 
 
