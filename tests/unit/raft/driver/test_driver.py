@@ -15,6 +15,7 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Snapshot
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
+from esker.raft.driver.ticker import Ticker
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.wal import WalFailed, WalJob
 from tests.unit.raft import core_fixture
@@ -370,3 +371,16 @@ async def test_checkpoints_mark_and_truncate(start_node: StartNode) -> None:
     node.checkpoint(22)
     assert node.wal.jobs[-1][0].snapshot.index == 22
     assert node.log_start == 19
+
+
+async def test_a_long_pause_costs_one_extra_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A burst of ticks would start an election before the leader's messages are read."""
+    loop, counts = asyncio.get_running_loop(), list[int]()
+    ticker = Ticker(NEVER, counts.append)
+    ticker.start()
+    later = loop.time() + 100 * NEVER
+    with monkeypatch.context() as patch:
+        patch.setattr(loop, "time", lambda: later)
+        await turn()
+    ticker.stop()
+    assert counts == [2]

@@ -141,3 +141,19 @@ async def test_stop_reports_the_last_jobs_even_if_the_join_does_not_yield(
     assert done.is_set()
     disk.crash()
     assert len(reopened(disk)) == 1
+
+
+@pytest.mark.parametrize("syncs", [(True, False), (False, True), (False, False)])
+async def test_a_group_is_synced_if_any_of_its_jobs_asks(
+    disk: FaultyDisk, syncs: tuple[bool, bool]
+) -> None:
+    wal = slow_wal(disk)
+    thread = thread_of(wal)
+    thread.submit(job(1), sync=True)
+    await until(wal.busy.is_set)
+    for index, sync in enumerate(syncs, 2):
+        thread.submit(job(index), sync=sync)
+    wal.go.set()
+    await thread.stop()
+    disk.crash()
+    assert len(reopened(disk)) == (3 if any(syncs) else 1)

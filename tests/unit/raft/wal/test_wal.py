@@ -285,3 +285,11 @@ def test_a_newer_format_is_not_damage(disk: FaultyDisk, monkeypatch: pytest.Monk
         create(disk).close()
     with pytest.raises(NewerWal, match="has format version 2, but this release reads only up to 1"):
         reopen(disk)
+
+
+def test_an_empty_sync_makes_earlier_appends_durable(disk: FaultyDisk) -> None:
+    wal = create(disk)
+    wal.append(HardState(1, 1, 0), entries(1, 2), None, sync=False)
+    wal.append(None, [], None, sync=True)
+    disk.crash()
+    assert reopen(disk)[1].entries == entries(1, 2)
