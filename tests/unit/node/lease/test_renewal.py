@@ -266,3 +266,14 @@ async def test_only_the_leader_serves_lease_rpcs(server: FakeServer) -> None:
     await turns()
     server.confirm()
     assert await pending == TimeToLiveReply(10, 10)
+
+
+async def test_failed_proofs_do_not_use_up_the_revokes_in_flight(server: FakeServer) -> None:
+    server.lead()
+    for number in range(1, 121):
+        server.lessor.grant(number, 2)
+    server.pass_time(2.6)
+    server.confirm(errors.RequestTimedOut())
+    server.pass_time(0.5)
+    server.confirm()
+    assert len(server.proposed) == 50

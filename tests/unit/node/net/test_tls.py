@@ -243,3 +243,11 @@ def test_the_log_warns_once_a_day(caplog: pytest.LogCaptureFixture) -> None:
     for hour in range(21 * 24):
         expiry.check(hour * 3600 + 1)
     assert [record.levelname for record in caplog.records] == ["WARNING"] * 14 + ["ERROR"]
+
+
+def test_a_listener_offers_only_the_chosen_suites(files: dict[str, str]) -> None:
+    config = config_of(files, cipher_suites=("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",))
+    side = client_listener(config)
+    assert side is not None
+    names = [each["name"] for each in side.context().get_ciphers() if each["protocol"] != "TLSv1.3"]
+    assert names == ["ECDHE-ECDSA-AES256-GCM-SHA384"]

@@ -332,3 +332,11 @@ async def test_stop_finishes_the_call_in_progress_and_closes(link: Link) -> None
     assert await soon(link.reader.read()) == b""
     await soon(stopping)
     assert link.client.calls == 1
+
+
+async def test_a_large_range_over_http_1_0_ends_with_the_connection(link: Link) -> None:
+    await link.client.add_keys(3500, b"v")
+    link.writer.write(LARGE_RANGE.replace(b"HTTP/1.1", b"HTTP/1.0\r\nConnection: keep-alive"))
+    head, _, body = (await soon(link.reader.read())).partition(b"\r\n\r\n")
+    assert b"chunked" not in head and b"Content-Length" not in head
+    assert body.count(b'"key"') == 3500 and body.endswith(b"}")

@@ -298,3 +298,8 @@ def test_a_stream_that_is_closed_between_two_fragments() -> None:
     bench.read(5)
     assert len(bench.sink.messages) == 1
     assert bench.watches.store.status()[:3] == (0, 0, 0)
+
+
+def test_a_watcher_that_allows_no_fragments_gets_one_message() -> None:
+    (result,) = Bench().sink.results()
+    assert len(result["events"]) == 5

@@ -208,3 +208,11 @@ async def test_already_compacted_is_success_and_other_errors_are_not(
     log.sleeps = 1
     await log.run()
     assert log.proposed[3:] == [1101]
+
+
+async def test_a_failure_is_retried_at_the_next_sample(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = Log(Periodic(10 * SECOND, 0, 1), monkeypatch, sleeps=12)
+    log.lead()
+    log.error = NoLeader()
+    await log.run()
+    assert len(log.proposed) == 3

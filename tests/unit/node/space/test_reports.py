@@ -130,3 +130,13 @@ async def test_a_running_analysis_shows_its_progress_and_ends_with_the_member(
     await member.stop()
     with pytest.raises(ProcessLookupError):
         os.kill(int((tmp_path / "pid").read_text()), 0)
+
+
+async def test_defragmentation_invalidates_cached_reports(member: Member) -> None:
+    member.put(b"a", 1)
+    await member.report()
+    member.put(b"a", 1)
+    done = asyncio.Event()
+    member.backend.defragment(lambda error: done.set())
+    await done.wait()
+    assert (await member.report())["revisions"] == 2

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 from esker.node.runtime.histograms import Histograms
-from esker.node.storage.compactor import Compactor
+from esker.node.storage.compactor import SLICE_ROWS_MAX, Compactor
 from tests.unit.waiting import turns
 
 
@@ -124,3 +124,33 @@ async def test_each_job_is_reported_finished_once_durable(
     compactor.barrier(done.set)
     await done.wait()
     assert notified == ["commit", "commit"]
+
+
+async def test_a_job_runs_in_slices_and_sleeps_after_each_batch(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    backend, rows, sleeps = FakeBackend(), [], []
+
+    class Job(FakeJob):
+        def step(self, limit: int) -> bool:
+            rows.append(limit)
+            self.backlog += 5000  # Clients write a lot.
+            return super().step(limit)
+
+    async def sleep(seconds: float) -> None:
+        sleeps.append((sum(rows), seconds))
+
+    compactor = Compactor(
+        backend,  # type: ignore[arg-type]
+        batch_rows=2500,
+        pause_seconds=60.0,
+        histograms=backend.histograms,
+        hit=lambda name: None,
+    )
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    task = asyncio.create_task(compactor.run())
+    compactor.submit(Job(backend, 5, 200))
+    await reached(compactor)
+    task.cancel()
+    assert max(rows) <= SLICE_ROWS_MAX
+    assert [done for done, seconds in sleeps if seconds == 60.0][:1] == [2500]
