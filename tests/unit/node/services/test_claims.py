@@ -214,7 +214,7 @@ async def test_an_observer_without_permission_gets_no_more_values(
 async def test_a_second_campaign_with_the_same_lease_changes_the_value() -> None:
     member = LoneMember()
     clients = Clients(member)
-    await member.change(LeaseGrantRequest(60, 7))
+    await member.change(m.LeaseGrantRequest(60, 7))
     leader = await clients.campaign(b"1")
     assert await clients.campaign(b"2") == leader
     assert member.parts.replica.store.range(leader.key).kvs[0].value == b"2"

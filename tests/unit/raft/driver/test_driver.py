@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from esker.raft.core.conf_change import (
@@ -381,6 +383,6 @@ async def test_a_long_pause_costs_one_extra_tick(monkeypatch: pytest.MonkeyPatch
     later = loop.time() + 100 * NEVER
     with monkeypatch.context() as patch:
         patch.setattr(loop, "time", lambda: later)
-        await turn()
+        await turns()
     ticker.stop()
     assert counts == [2]

@@ -13,7 +13,7 @@ from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.thread import WalThread
 from esker.raft.wal.wal import Wal, WalFailed, WalJob
 from tests.faulty_disk import FaultyDisk
-from tests.unit.waiting import eventually
+from tests.unit.waiting import eventually, until
 
 PATH = "/wal"
 
