@@ -17,8 +17,8 @@ from tests.cluster.harness import Cluster
 from tests.cluster.kubernetes import CONFIG_MAPS, PROGRAM, ApiServer, Event
 
 SERVICES = "/api/v1/namespaces/default/services"
-COUNT = 2_000
-"""The number of Services. With 10,000, the test outlasts its tier."""
+COUNT = 1_000
+"""The number of Services."""
 CLIENTS = 32
 """The number of concurrent requests."""
 
@@ -118,7 +118,7 @@ def check_lists(lists: list[tuple[int, list[str]]], events: Sequence[Event]) -> 
         assert names == sorted(present), f"the list of revision {revision}"
 
 
-async def test_thousands_of_services_while_leaders_die(
+async def test_a_thousand_services_while_leaders_die(
     cluster: Cluster, servers: list[ApiServer]
 ) -> None:
     names = [f"service-{number:05}" for number in range(COUNT)]

@@ -245,10 +245,10 @@ def test_keep_retains_the_revisions_that_clients_still_need(new_cluster: NewClus
     client = new_cluster(1, quota_backend_bytes=QUOTA_BYTES, **ALL_HISTORY).start()[0].client
     old = client.put(b"/config", b"old")
     fill(client)
-    newest = client.revision()
     run("space", "recover", "--keep=10", "--dry-run", at=client.url)
     run("space", "recover", "--keep=10000", "-y", at=client.url)
     assert client.get(b"/config", revision=old), "neither run compacts"
+    newest = client.revision()
     ok("space", "recover", "--keep=10", "--yes", at=client.url)
     assert client.get(b"/config", revision=newest - 10)
     with pytest.raises(ApiError, match="required revision has been compacted"):

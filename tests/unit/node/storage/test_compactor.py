@@ -144,7 +144,7 @@ async def test_a_job_runs_in_slices_and_sleeps_after_each_batch(
         backend,  # type: ignore[arg-type]
         batch_rows=2500,
         pause_seconds=60.0,
-        histograms=backend.histograms,
+        histograms=Histograms(),
         hit=lambda name: None,
     )
     monkeypatch.setattr(asyncio, "sleep", sleep)
