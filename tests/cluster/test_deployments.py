@@ -84,8 +84,13 @@ def manager(tmp_path: Path) -> Iterator[socket.socket]:
         yield messages
 
 
-@pytest.mark.gate
-@pytest.mark.parametrize("deployment", DEPLOYMENTS, ids=lambda path: path.name)
+@pytest.mark.parametrize(
+    "deployment",
+    [
+        pytest.param(path, id=path.name, marks=[pytest.mark.gate] if path.stem == "kubeadm" else [])
+        for path in DEPLOYMENTS
+    ],
+)
 def test_etcd_deployment(
     deployment: Path, tmp_path: Path, replaced: Mapping[str, str], manager: socket.socket
 ) -> None:

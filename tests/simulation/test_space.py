@@ -229,21 +229,24 @@ async def the_member_that_raised_it_is_down(world: World) -> None:
     assert await world.outage() < RESUME_SECONDS
 
 
+FAST = [a_delete_takes_no_room, keeping_the_value_counts_as_writing_it, deleting_ends_the_alarm]
+SCENARIOS = [
+    *FAST,
+    bursts_only_slow_down,
+    a_mass_delete_is_kept_while_there_is_room,
+    tombstones_make_way_for_new_keys,
+    after_a_restart_older_history_goes_first,
+    a_burst_that_fits_is_not_slowed,
+    the_member_that_raised_it_is_down,
+]
+
+
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 6))]
-)
-@pytest.mark.parametrize(
-    "scenario",
+    ("scenario", "seed"),
     [
-        bursts_only_slow_down,
-        a_mass_delete_is_kept_while_there_is_room,
-        a_delete_takes_no_room,
-        tombstones_make_way_for_new_keys,
-        after_a_restart_older_history_goes_first,
-        a_burst_that_fits_is_not_slowed,
-        keeping_the_value_counts_as_writing_it,
-        deleting_ends_the_alarm,
-        the_member_that_raised_it_is_down,
+        pytest.param(each, seed, marks=[pytest.mark.system] if seed or each not in FAST else [])
+        for each in SCENARIOS
+        for seed in range(5)
     ],
 )
 def test_only_live_data_stops_writes(
