@@ -43,7 +43,7 @@ test: ## the gate: `check`, the docs build, fixed seeds and the README's promise
 	.ci/run
 
 test-all: $(READY) test ## the gate, and then `system`, `compat` and `deploy` on the compiled build
-	VENV=$(VENV) WORKERS=$${WORKERS:-6} SEEDS=20 FUZZ_RUNS=0 .ci/compiled system compat deploy
+	VENV=$(VENV) SEEDS=20 FUZZ_RUNS=0 .ci/compiled system compat deploy
 
 system: $(READY) ## esker on real processes, with faults and hostile clients
 	VENV=$(VENV) .ci/tier system
