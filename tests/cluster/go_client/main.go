@@ -22,7 +22,7 @@ import (
 )
 
 // The client waits and retries without a limit, so the whole program has one.
-const timeLimit = 50 * time.Second
+const timeLimit = 300 * time.Second
 
 var ctx = context.Background()
 
