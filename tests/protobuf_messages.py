@@ -5,7 +5,6 @@ Unlike the member's classes, these declare strings as strings, like a real clien
 
 from __future__ import annotations
 
-from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import Any
@@ -44,8 +43,7 @@ _TYPES = {
 """Descriptor type numbers. Enums are plain integers, so that unknown values pass."""
 
 
-@cache
-def _all_messages(named_enums: bool) -> Any:
+def _all_messages(named_enums: bool) -> dict[str, Any]:
     file = descriptor_pb2.FileDescriptorProto(name="esker.proto", package="esker", syntax="proto3")
     seen: list[Any] = []
 
@@ -81,7 +79,11 @@ def _all_messages(named_enums: bool) -> Any:
         add(message)
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
-    return pool
+    return message_factory.GetMessageClassesForFiles([file.name], pool)
+
+
+_CLASSES = {named_enums: _all_messages(named_enums) for named_enums in (False, True)}
+"""Built once, and kept. On demand, the library would create and collect them in several threads."""
 
 
 def google(message: type, *, named_enums: bool = False) -> Any:
@@ -89,8 +91,7 @@ def google(message: type, *, named_enums: bool = False) -> Any:
 
     Enum fields are plain integers unless `named_enums` is set, as the JSON form requires.
     """
-    described = _all_messages(named_enums).FindMessageTypeByName(f"esker.{message.__name__}")
-    return message_factory.GetMessageClass(described)
+    return _CLASSES[named_enums][f"esker.{message.__name__}"]
 
 
 def read(message: Any, data: bytes) -> Any:
