@@ -19,6 +19,7 @@ from esker.mvcc.errors import MvccError
 from esker.node.api.version import API_VERSION, VERSION
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import BootstrapError
 from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Memory, Restart, Shutdown
@@ -27,7 +28,6 @@ from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
 from esker.node.runtime.systemd import notify_ready
-from esker.node.storage.bootstrap import BootstrapError
 from esker.raft.core.errors import Diverged, RaftError
 
 log = logging.getLogger("esker")

@@ -33,7 +33,7 @@ from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, Compacted, Error, KeyValue
 from esker.client.codec import decode
 from esker.client.probes import read_gauge
-from esker.node.storage.restore import SAFE_BUMP
+from esker.node.files.restore import SAFE_BUMP
 from esker.objects.quoting import quoted
 
 LOST_SHARE, LOST_KEYS = 0.1, 100

@@ -57,9 +57,9 @@ from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.record import decode_event, message_of
 from esker.node.api.messages import RangeRequest, ResponseHeader
 from esker.node.codec.protobuf import writer
-from esker.node.storage.bootstrap import Directories
-from esker.node.storage.restore import GENERATION, RestoreError, restore_snapshot
-from esker.node.storage.verification import verify_member
+from esker.node.files.bootstrap import Directories
+from esker.node.files.restore import GENERATION, RestoreError, restore_snapshot
+from esker.node.files.verification import verify_member
 from esker.reporter import Reporter
 
 OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"

@@ -15,7 +15,7 @@ from esker.client import (
     rpcs,
 )
 from esker.node.api.messages import StatusResponse
-from esker.node.storage.truncation import DIGEST_BYTES, PAGE_BYTES
+from esker.node.files.truncation import DIGEST_BYTES, PAGE_BYTES
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.errors import SnapshotError
 

@@ -14,8 +14,8 @@ from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.revision import decode_row_key
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, SCHEDULED_COMPACTED_REV, decode_int
 from esker.mvcc.state import FIRST_REV
-from esker.node.storage.etcd_files.convert import etcd_rows, is_etcd_file
-from esker.node.storage.etcd_files.rows import Row
+from esker.node.files.etcd_files.convert import etcd_rows, is_etcd_file
+from esker.node.files.etcd_files.rows import Row
 
 
 def hash_file(path: str, revision: int) -> HashKV:

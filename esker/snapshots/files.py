@@ -19,9 +19,9 @@ from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import sync_path
 from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone
-from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file
-from esker.node.storage.etcd_files.rows import STORAGE_VERSION_KEY
-from esker.node.storage.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
+from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file
+from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
+from esker.node.files.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError

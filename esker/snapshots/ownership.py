@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from esker.node.storage.bootstrap import Directories
+from esker.node.files.bootstrap import Directories
 
 
 @contextmanager

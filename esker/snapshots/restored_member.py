@@ -21,7 +21,7 @@ from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Members
 from esker.node.apply.schema import AUTH, END, FIRST, LEASE, PREFIX_QUOTAS
 from esker.node.config.load import load
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     BUILDING,
     BootstrapError,
     Directories,
@@ -29,8 +29,8 @@ from esker.node.storage.bootstrap import (
     lock_member,
     open_data,
 )
-from esker.node.storage.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
-from esker.node.storage.restore import (
+from esker.node.files.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
+from esker.node.files.restore import (
     OPENER,
     RestoreError,
     bootstrap,

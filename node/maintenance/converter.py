@@ -12,8 +12,8 @@ import os
 import sys
 
 from esker.mvcc.errors import CorruptionError
+from esker.node.files.etcd_files.convert import write_etcd_file
 from esker.node.maintenance.snapshots import DAMAGED
-from esker.node.storage.etcd_files.convert import write_etcd_file
 
 
 def main(member: int, source: int, target: int) -> int:

@@ -33,13 +33,13 @@ from esker.node.api import errors
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import BootstrapError
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.feature import Feature
-from esker.node.storage.bootstrap import BootstrapError
 from esker.raft.core.types import NONE
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 

@@ -20,6 +20,12 @@ from esker.node.apply.lineage import first_entry
 from esker.node.apply.members import new_origin
 from esker.node.apply.schema import TABLES
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import (
+    Directories,
+    MemberIdentity,
+    Opened,
+    Opener,
+)
 from esker.node.kv.watches import Watches
 from esker.node.member.parts import Parts, compose
 from esker.node.member.run import RunningMember
@@ -43,12 +49,6 @@ from esker.node.replication.proposals import COUNTER_BITS, Proposals
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.scheduler import Scheduler
-from esker.node.storage.bootstrap import (
-    Directories,
-    MemberIdentity,
-    Opened,
-    Opener,
-)
 from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.divergence import record_lost_writes

@@ -17,17 +17,7 @@ from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import Members, new_origin
 from esker.node.apply.schema import CLUSTER, MEMBERS, MEMBERS_REMOVED, decoding_rows
 from esker.node.config.settings import NodeConfig
-from esker.node.member.build import Builder, Loaded
-from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Memory, Restart, SeenFiles
-from esker.node.membership.decision import Decision
-from esker.node.membership.facts import Condition, Directory, Flags
-from esker.node.membership.peers import Description
-from esker.node.membership.publish import origin_in
-from esker.node.membership.spec import Recovery, restore_request
-from esker.node.runtime import logs
-from esker.node.storage.adoption import Adoption
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     BUILDING,
     FIRST_INDEX,
     Directories,
@@ -38,12 +28,22 @@ from esker.node.storage.bootstrap import (
     open_data,
     reopen_data,
 )
+from esker.node.files.etcd_files.convert import Advance
+from esker.node.files.etcd_files.directory import EtcdDirectory
+from esker.node.files.restore import RestoreError
+from esker.node.member.build import Builder, Loaded
+from esker.node.member.seams import Seams
+from esker.node.member.shutdown import Memory, Restart, SeenFiles
+from esker.node.membership.decision import Decision
+from esker.node.membership.facts import Condition, Directory, Flags
+from esker.node.membership.peers import Description
+from esker.node.membership.publish import origin_in
+from esker.node.membership.spec import Recovery, restore_request
+from esker.node.runtime import logs
+from esker.node.storage.adoption import Adoption
 from esker.node.storage.damage import DamagedFiles, damage_in
 from esker.node.storage.divergence import forget_divergence, has_conflicting_log, read_divergence
-from esker.node.storage.etcd_files.convert import Advance
-from esker.node.storage.etcd_files.directory import EtcdDirectory
 from esker.node.storage.recovery import Record, StagedRestore
-from esker.node.storage.restore import RestoreError
 from esker.raft.core.types import Position
 from esker.raft.wal.disk import DiskLock
 from esker.raft.wal.replay import CorruptWal, replay_directory

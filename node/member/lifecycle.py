@@ -23,6 +23,9 @@ import msgspec
 
 from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
+from esker.node.files.bootstrap import BootstrapError, Directories, MemberIdentity
+from esker.node.files.restore import RestoreError
+from esker.node.files.verification import salvageable_database
 from esker.node.member.build import Builder
 from esker.node.member.data_directory import DataDirectory, identity_in
 from esker.node.member.run import RunningMember
@@ -46,13 +49,10 @@ from esker.node.membership.peers import Description
 from esker.node.membership.spec import SpecSource, Voters, fence_name
 from esker.node.membership.survey import Survey
 from esker.node.net.auto_tls import with_auto_tls
-from esker.node.storage.bootstrap import BootstrapError, Directories, MemberIdentity
 from esker.node.storage.damage import damage_in, salvage_advice
 from esker.node.storage.divergence import GAVE_WAY, record_divergence, record_lost_writes
 from esker.node.storage.file_guard import FilesGone
 from esker.node.storage.recovery import Record
-from esker.node.storage.restore import RestoreError
-from esker.node.storage.verification import salvageable_database
 from esker.raft.core.errors import EntriesLost
 from esker.raft.net.throttle import ThrottledWarnings
 

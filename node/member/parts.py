@@ -16,6 +16,7 @@ from typing import NamedTuple
 from esker.node.auth.access import AccessControl
 from esker.node.auth.passwords import Passwords
 from esker.node.config.settings import FLOOR_MS, NodeConfig
+from esker.node.files.bootstrap import MemberIdentity
 from esker.node.kv.reader import Reader
 from esker.node.kv.watches import Watches
 from esker.node.lease.renewal import Leases
@@ -42,7 +43,6 @@ from esker.node.space.meter import Meter
 from esker.node.space.policy import BySpace
 from esker.node.space.prefix_quotas import PrefixQuotaMonitor
 from esker.node.space.reports import SpaceReports
-from esker.node.storage.bootstrap import MemberIdentity
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.tcp_transport import TcpTransport
 

@@ -16,13 +16,13 @@ from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.mvcc.watch.watcher import Limits
 from esker.node.config.peer_urls import same_addresses
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import check_snapshot_file
 from esker.node.maintenance.revision_times import RevisionTimes
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import OpenPort, open_waiting_port
 from esker.node.membership.survey import SameAddresses
 from esker.node.runtime.interpreter import settle
-from esker.node.storage.bootstrap import check_snapshot_file
 from esker.node.storage.file_guard import fingerprint, guard_files, identify_folders
 from esker.node.storage.peer_snapshot import copy_state
 from esker.raft.core.types import Snapshot

@@ -13,10 +13,10 @@ from enum import StrEnum
 import msgspec
 
 from esker.mvcc.errors import BackendFailed
+from esker.node.files.bootstrap import BootstrapError
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.membership.peers import Description
 from esker.node.runtime import logs
-from esker.node.storage.bootstrap import BootstrapError
 from esker.node.storage.damage import damage_in
 from esker.raft.core.errors import Diverged
 from esker.raft.wal.replay import WalError

@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 from esker.node.api.messages import Member
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import BUILDING, CHECK_VOLUMES, Directories
 from esker.node.membership.by_spec import SILENCE_SECONDS
 from esker.node.membership.decision import Action, Decision, Reason
 from esker.node.membership.facts import Cluster, Directory, Flags, Heard
 from esker.node.membership.spec import fence_name
-from esker.node.storage.bootstrap import BUILDING, CHECK_VOLUMES, Directories
 from esker.node.storage.damage import move_away_command
 
 

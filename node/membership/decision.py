@@ -15,6 +15,7 @@ from typing import NamedTuple, TypeGuard
 
 from esker.node.api.messages import Member
 from esker.node.apply.lineage import conflict
+from esker.node.files.etcd_files.directory import EtcdProgress
 from esker.node.membership.facts import (
     Cluster,
     Condition,
@@ -28,7 +29,6 @@ from esker.node.membership.facts import (
 from esker.node.membership.kinship import are_related, has_recovered, supersedes, takes_precedence
 from esker.node.membership.peers import Description
 from esker.node.membership.spec import Recovery
-from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.types import Position
 
 LISTEN_SECONDS = 1.2

@@ -23,9 +23,9 @@ from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, Summary, conflict
 from esker.node.apply.members import NOT_STARTED, Members, listed, past_at, urls_of
 from esker.node.config.peer_urls import check_peer_urls
+from esker.node.files.bootstrap import MemberIdentity
+from esker.node.files.etcd_files.directory import EtcdProgress
 from esker.node.replication.replica import Replica
-from esker.node.storage.bootstrap import MemberIdentity
-from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.errors import Diverged
 from esker.raft.core.types import NONE, Position
 from esker.raft.net.handshake import ETCD_GREETING

@@ -31,21 +31,21 @@ from esker.node.api.messages import Member
 from esker.node.apply.applier import restored_applier
 from esker.node.apply.schema import CLUSTER, MEMBERS, TABLES
 from esker.node.config.settings import ADOPTING, NodeConfig
-from esker.node.runtime.failpoint import Hit, ignore
-from esker.node.runtime.sizes import human_bytes
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     CHECK_VOLUMES,
     BootstrapError,
     Directories,
     MemberIdentity,
     make_directory,
 )
+from esker.node.files.etcd_files.convert import Advance, ConversionError, to_esker
+from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory, read_directory
+from esker.node.files.etcd_files.replay import replay
+from esker.node.files.etcd_files.wal import SEGMENT_NAME, is_etcd_segment, segments_in
+from esker.node.files.restore import first_generation
+from esker.node.runtime.failpoint import Hit, ignore
+from esker.node.runtime.sizes import human_bytes
 from esker.node.storage.damage import WAL_BYTES, read_note, write_note
-from esker.node.storage.etcd_files.convert import Advance, ConversionError, to_esker
-from esker.node.storage.etcd_files.directory import DATABASE, EtcdDirectory, read_directory
-from esker.node.storage.etcd_files.replay import replay
-from esker.node.storage.etcd_files.wal import SEGMENT_NAME, is_etcd_segment, segments_in
-from esker.node.storage.restore import first_generation
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.wal import Wal

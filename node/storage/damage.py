@@ -20,9 +20,9 @@ from itertools import count
 
 from esker.mvcc.errors import CorruptionError
 from esker.node.config.settings import NodeConfig
-from esker.node.storage.bootstrap import DataLost, Directories
-from esker.node.storage.etcd_files.wal import segments_in
-from esker.node.storage.verification import salvageable_database
+from esker.node.files.bootstrap import DataLost, Directories
+from esker.node.files.etcd_files.wal import segments_in
+from esker.node.files.verification import salvageable_database
 from esker.raft.core.errors import EntriesLost
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.replay import CorruptWal

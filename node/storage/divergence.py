@@ -11,7 +11,7 @@ import os
 
 from esker.mvcc.lmdb.generations import DATA
 from esker.node.config.settings import NodeConfig
-from esker.node.storage.bootstrap import Directories
+from esker.node.files.bootstrap import Directories
 from esker.node.storage.damage import move_away_command, read_note, remove_note, write_note
 from esker.raft.core.errors import Diverged
 from esker.raft.wal.disk import Disk

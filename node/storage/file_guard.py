@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 from esker.node.config.settings import NodeConfig
-from esker.node.storage.bootstrap import BUILDING, DataLost, Directories, Opened
+from esker.node.files.bootstrap import BUILDING, DataLost, Directories, Opened
 
 CHECK_SECONDS = 0.1
 

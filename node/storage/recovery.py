@@ -27,12 +27,12 @@ from urllib.parse import urlsplit
 
 from esker.mvcc.lmdb.generations import sync_path
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import RESTORES, STAGING, Directories
+from esker.node.files.etcd_files.convert import Advance
+from esker.node.files.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
+from esker.node.files.truncation import digests
 from esker.node.net.tls import peer_dialer
-from esker.node.storage.bootstrap import RESTORES, STAGING, Directories
 from esker.node.storage.damage import read_note, remove_note, write_note
-from esker.node.storage.etcd_files.convert import Advance
-from esker.node.storage.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
-from esker.node.storage.truncation import digests
 from esker.raft.wal.disk import Disk
 
 log = logging.getLogger("esker.repair")

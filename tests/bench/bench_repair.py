@@ -22,7 +22,7 @@ from esker.mvcc.overlay import Row
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
 from esker.node.apply.schema import TABLES
-from esker.node.storage.restore import restore_snapshot
+from esker.node.files.restore import restore_snapshot
 from tests.bench.bench_cluster import environment
 from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.storage_faults import all_vote

@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key, tombstone_key
-from esker.node.storage.etcd_files.convert import to_esker
+from esker.node.files.etcd_files.convert import to_esker
 from tests.bench.bench_cluster import environment, measure
 from tests.cluster.harness import ROOT, Cluster
 

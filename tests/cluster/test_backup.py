@@ -25,7 +25,7 @@ from esker.bbolt.reader import BboltFile
 from esker.client import connect_blocking, rpcs
 from esker.node.api.messages import AuthUserChangePasswordRequest
 from esker.node.codec.protobuf_reader import reader
-from esker.node.storage.etcd_files.rows import EtcdLease
+from esker.node.files.etcd_files.rows import EtcdLease
 from tests.cluster.backups import (
     BackupProcess,
     ModelWriter,

@@ -1362,7 +1362,7 @@ def hook(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
 MOVE_AFTER_STEP = """
 import itertools, os
 from esker.node.member.lifecycle import _Lifecycle
-from esker.node.storage.bootstrap import Opener
+from esker.node.files.bootstrap import Opener
 
 os.unlink(__file__)
 step, calls = {step}, itertools.count(1)

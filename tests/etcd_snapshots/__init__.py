@@ -23,7 +23,7 @@ import lzma
 import tomllib
 from pathlib import Path
 
-from esker.node.storage.etcd_files.convert import append_digest, to_esker
+from esker.node.files.etcd_files.convert import append_digest, to_esker
 
 HASH_KV = {
     "services-3.5": 3824687554,

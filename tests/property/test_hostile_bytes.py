@@ -27,14 +27,14 @@ from esker.node.apply.requests import KINDS, decode, encode, identity_of
 from esker.node.auth.jwt import SignedTokens
 from esker.node.codec.json_codec import decoder
 from esker.node.config.jwt_option import Signing
+from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file
+from esker.node.files.etcd_files.rows import BUCKETS
 from esker.node.lease.renewal import Renewal
 from esker.node.maintenance.corruption_check import HashRequest
 from esker.node.membership.reconfigure import ChangeRequest
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
-from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file
-from esker.node.storage.etcd_files.rows import BUCKETS
 from esker.raft import codec
 from esker.raft.core.errors import RaftError, StepRejected
 from esker.raft.core.message import Message, MessageType

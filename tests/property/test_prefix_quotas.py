@@ -26,7 +26,7 @@ from esker.node.api.messages import (
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply import prefix_quotas
 from esker.node.apply.schema import TABLES
-from esker.node.storage.etcd_files.convert import to_esker, to_etcd
+from esker.node.files.etcd_files.convert import to_esker, to_etcd
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model

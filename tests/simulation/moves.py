@@ -12,8 +12,8 @@ from esker.mvcc.backend import META
 from esker.node.api.messages import PutRequest
 from esker.node.apply import schema
 from esker.node.apply.requests import CLUSTER
+from esker.node.files.bootstrap import Directories, Opener, make_directory, open_data
 from esker.node.membership import repair
-from esker.node.storage.bootstrap import Directories, Opener, make_directory, open_data
 from tests.simulation.history import Violation
 from tests.simulation.journal import Journal
 from tests.simulation.keeper import ROOM

@@ -24,11 +24,11 @@ from esker.node.api.messages import (
 from esker.node.api.rpcs import Access
 from esker.node.apply.members import listed
 from esker.node.apply.requests import CLUSTER
+from esker.node.files.bootstrap import BootstrapError
 from esker.node.member.parts import Parts
 from esker.node.member.shutdown import Restart
 from esker.node.services.gate import Gate
 from esker.node.services.methods import ANONYMOUS
-from esker.node.storage.bootstrap import BootstrapError
 from tests.simulation.history import Violation
 from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume

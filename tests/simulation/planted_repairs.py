@@ -23,7 +23,7 @@ _REPAIRS = (
         "short-log-votes",
         "a member starts although its database is ahead of its log",
         (
-            "node.storage.bootstrap:check_log_covers",
+            "node.files.bootstrap:check_log_covers",
             "if offset >= len(terms) or terms[offset] != term:",
             "if False:",
         ),

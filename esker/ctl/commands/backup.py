@@ -65,8 +65,8 @@ from esker.ctl.options import (
 from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
+from esker.node.files.restore import BUMP_MAX, SAFE_BUMP, RestoreError
 from esker.node.runtime.durations import human_duration
-from esker.node.storage.restore import BUMP_MAX, SAFE_BUMP, RestoreError
 from esker.objects.quoting import quoted
 from esker.raft.net.sockets import dual_stack_socket
 

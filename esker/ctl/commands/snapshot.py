@@ -13,18 +13,18 @@ from esker.ctl.output import emit
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
 from esker.mvcc.errors import MvccError, NewerFormat
-from esker.node.runtime.sizes import human_bytes
-from esker.node.storage.bootstrap import LEFT_BY_RESTORES, Directories
-from esker.node.storage.etcd_files.convert import ConversionError, append_digest, to_etcd
-from esker.node.storage.etcd_files.directory import DATABASE
-from esker.node.storage.restore import (
+from esker.node.files.bootstrap import LEFT_BY_RESTORES, Directories
+from esker.node.files.etcd_files.convert import ConversionError, append_digest, to_etcd
+from esker.node.files.etcd_files.directory import DATABASE
+from esker.node.files.restore import (
     BUMP_MAX,
     SAFE_BUMP,
     RestoreError,
     restore_snapshot,
     revision_by_clock,
 )
-from esker.node.storage.verification import verify_backup, verify_member
+from esker.node.files.verification import verify_backup, verify_member
+from esker.node.runtime.sizes import human_bytes
 from esker.raft.wal.replay import NewerWal
 from esker.snapshots.download import choose_endpoint, download
 from esker.snapshots.file_hash import hash_file

@@ -29,8 +29,8 @@ from esker.node.api.messages import (
 )
 from esker.node.api.status import status_of
 from esker.node.apply.txn import is_read_only, range_steps, read_txn_steps
-from esker.node.storage.etcd_files.convert import ConversionError
-from esker.node.storage.restore import copy_database, open_copy
+from esker.node.files.etcd_files.convert import ConversionError
+from esker.node.files.restore import copy_database, open_copy
 from esker.snapshots.files import check_digest
 
 

@@ -17,7 +17,7 @@ from esker.mvcc.lmdb.checksums import Tables
 from esker.mvcc.lmdb.files import ENGINE, write_file
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
-from esker.node.storage.etcd_files.convert import to_esker
+from esker.node.files.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
 from tests.unit.analyzer.story import Story
 

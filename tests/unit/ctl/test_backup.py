@@ -39,7 +39,7 @@ from esker.ctl.__main__ import run
 from esker.mvcc.revision import row_key
 from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import reader
-from esker.node.storage.etcd_files.rows import EtcdKeyValue, EtcdLease
+from esker.node.files.etcd_files.rows import EtcdKeyValue, EtcdLease
 from esker.reporter import SILENT
 from tests.cluster.backups import keys_in
 from tests.unit.mvcc.backends import quick_folder

@@ -13,8 +13,8 @@ from esker.bbolt.writer import BboltWriter
 from esker.ctl.__main__ import run
 from esker.mvcc.revision import row_key
 from esker.node.codec.protobuf import writer
-from esker.node.storage.etcd_files.rows import EtcdKeyValue
-from esker.node.storage.verification import salvageable_database, verify_backup
+from esker.node.files.etcd_files.rows import EtcdKeyValue
+from esker.node.files.verification import salvageable_database, verify_backup
 from esker.raft.wal.disk import OsDisk
 from tests import baseline, etcd_snapshots
 from tests.unit.mvcc.backends import quick_folder

@@ -22,7 +22,7 @@ from esker.mvcc.revision import (
     tombstone_key,
 )
 from esker.node.codec.protobuf import writer
-from esker.node.storage.etcd_files.rows import EtcdKeyValue
+from esker.node.files.etcd_files.rows import EtcdKeyValue
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 

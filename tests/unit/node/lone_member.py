@@ -23,6 +23,7 @@ from esker.node.api.messages import Member
 from esker.node.apply.requests import CLUSTER, Identity, Request
 from esker.node.auth.tokens import digest_of, new_token_secret
 from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import MemberIdentity
 from esker.node.kv.watches import Watches
 from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import compose
@@ -32,7 +33,6 @@ from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.scheduler import Scheduler
-from esker.node.storage.bootstrap import MemberIdentity
 from esker.node.storage.compactor import Compactor
 from esker.raft.core.types import Role, SoftState
 from esker.raft.driver.state_machine import CommittedEntry

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from esker.node.config.load import load
+from esker.node.files.bootstrap import BootstrapError
 from esker.node.member.lifecycle import run_member
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
-from esker.node.storage.bootstrap import BootstrapError
 
 
 @pytest.fixture(autouse=True)

@@ -18,12 +18,12 @@ from esker.node.api.messages import Member
 from esker.node.apply.lineage import Summary
 from esker.node.apply.members import NOT_STARTED
 from esker.node.config.load import load
+from esker.node.files.etcd_files.directory import EtcdProgress
 from esker.node.membership.advice import advise
 from esker.node.membership.decision import Action, Decision, Reason, decide, former_peers
 from esker.node.membership.facts import Cluster, Condition, Directory, Flags, Heard, Report
 from esker.node.membership.peers import RUNS_ETCD, Description, read_description
 from esker.node.membership.survey import announcement
-from esker.node.storage.etcd_files.directory import EtcdProgress
 from esker.raft.core.types import Position
 from tests.unit.node.membership.world import directory_of, flags_of, real_state, url
 

@@ -9,8 +9,8 @@ from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.lineage import Lineage, Summary
 from esker.node.apply.members import ChangeKind, MemberChange, Members
+from esker.node.files.bootstrap import MemberIdentity
 from esker.node.membership.peers import Description, Peers, read_description
-from esker.node.storage.bootstrap import MemberIdentity
 from esker.raft.core.errors import Diverged
 from tests.memory_backend import MemoryBackend
 

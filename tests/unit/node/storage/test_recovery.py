@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from esker.node.config.load import load
-from esker.node.storage.bootstrap import make_directory
+from esker.node.files.bootstrap import make_directory
+from esker.node.files.restore import RestoreError
 from esker.node.storage.recovery import SeenRestores, StagedRestore
-from esker.node.storage.restore import RestoreError
 from tests.faulty_disk import FaultyDisk
 
 A, B = "restore: a", "restore: b"

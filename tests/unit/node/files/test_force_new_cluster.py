@@ -18,8 +18,7 @@ from esker.node.apply.requests import encode
 from esker.node.apply.schema import TABLES
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
-from esker.node.membership.publish import origin_in
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     BootstrapError,
     Opened,
     Opener,
@@ -27,6 +26,7 @@ from esker.node.storage.bootstrap import (
     open_data,
     reopen_data,
 )
+from esker.node.membership.publish import origin_in
 from esker.raft.core.conf_change import (
     ConfChange,
     ConfChangeType,

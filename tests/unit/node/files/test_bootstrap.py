@@ -14,7 +14,7 @@ from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.apply.schema import TABLES
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     BootstrapError,
     DataLost,
     Directories,

@@ -26,7 +26,7 @@ from esker.node.api.status import MalformedMessage
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.requests import CLUSTER, AuthRequest, Caller, Identity, Request, encode
 from esker.node.codec.protobuf_reader import reader
-from esker.node.storage.etcd_files.convert import ConversionError, check_name
+from esker.node.files.etcd_files.convert import ConversionError, check_name
 from esker.raft.core.types import Entry
 
 _BCRYPT_BYTES, _BCRYPT_COST = 72, 10

@@ -30,8 +30,8 @@ from esker.node.apply.lineage import Lineage, digest_of
 from esker.node.apply.members import Members, first_members
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
+from esker.node.files.force_new_cluster import force_new_cluster
 from esker.node.runtime.callbacks import wait_for_result
-from esker.node.storage.force_new_cluster import force_new_cluster
 from esker.raft.core.types import ConfState, HardState, Position, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.replay import WalState

@@ -15,7 +15,7 @@ from esker.mvcc.lmdb.generations import DATA, current_file
 from esker.mvcc.overlay import Row
 from esker.mvcc.restore import IndexRestore
 from esker.node.apply.schema import CLUSTER, CLUSTER_ID
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     BootstrapError,
     DataLost,
     Directories,
@@ -24,8 +24,8 @@ from esker.node.storage.bootstrap import (
     check_snapshot_file,
     is_interrupted_founding,
 )
-from esker.node.storage.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
-from esker.node.storage.truncation import digests
+from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
+from esker.node.files.truncation import digests
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, WalState, replay_directory
 

@@ -24,7 +24,7 @@ from esker.mvcc.lmdb.files import batches, read_file, write_file
 from esker.mvcc.restore import IndexRestore
 from esker.node.apply.requests import NAME_BYTES_MAX
 from esker.node.apply.schema import AUTH_ROLES, AUTH_USERS, TABLES
-from esker.node.storage.etcd_files.rows import (
+from esker.node.files.etcd_files.rows import (
     BUCKETS,
     EMPTY_BUCKETS,
     FROM_ETCD,

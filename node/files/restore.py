@@ -50,7 +50,7 @@ from esker.node.apply.schema import (
 )
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
-from esker.node.storage.bootstrap import (
+from esker.node.files.bootstrap import (
     BUILDING,
     BootstrapError,
     Directories,
@@ -58,7 +58,7 @@ from esker.node.storage.bootstrap import (
     check_snapshot_file,
     open_data,
 )
-from esker.node.storage.etcd_files.convert import Advance, ConversionError, is_etcd_file, to_esker
+from esker.node.files.etcd_files.convert import Advance, ConversionError, is_etcd_file, to_esker
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 

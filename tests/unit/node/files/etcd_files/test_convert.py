@@ -13,13 +13,13 @@ from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import is_tombstone
 from esker.node.codec.protobuf_reader import reader
-from esker.node.storage.etcd_files.convert import (
+from esker.node.files.etcd_files.convert import (
     ConversionError,
     check_etcd_file,
     to_esker,
     to_etcd,
 )
-from esker.node.storage.etcd_files.rows import BUCKETS, EtcdKeyValue
+from esker.node.files.etcd_files.rows import BUCKETS, EtcdKeyValue
 from tests.etcd_snapshots import HASH_KV, read, unpack
 
 

@@ -13,14 +13,14 @@ from esker.mvcc.state import NEVER_COMPACTED
 from esker.mvcc.store import Store
 from esker.node.apply.members import Members
 from esker.node.config.load import load
-from esker.node.storage.bootstrap import Opener, check_snapshot_file, open_data
-from esker.node.storage.etcd_files.convert import to_etcd
-from esker.node.storage.restore import restore_snapshot
+from esker.node.files.bootstrap import Opener, check_snapshot_file, open_data
+from esker.node.files.etcd_files.convert import to_etcd
+from esker.node.files.restore import restore_snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 from tests.etcd_snapshots import unpack
 from tests.unit.mvcc import stores
-from tests.unit.node.storage.test_bootstrap import close, open_backend
+from tests.unit.node.files.test_bootstrap import close, open_backend
 
 CLUSTER = {
     "name": "default",

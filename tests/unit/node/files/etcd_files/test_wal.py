@@ -8,8 +8,8 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
-from esker.node.storage.etcd_files.convert import ConversionError
-from esker.node.storage.etcd_files.wal import read_wal
+from esker.node.files.etcd_files.convert import ConversionError
+from esker.node.files.etcd_files.wal import read_wal
 from tests.bench.bench_space_kubernetes import field
 
 ENTRY, CRC = 2, 4

@@ -6,8 +6,8 @@ import pytest
 
 from esker.node.api import messages as m
 from esker.node.codec.protobuf import writer
-from esker.node.storage.etcd_files.convert import ConversionError
-from esker.node.storage.etcd_files.replay import replay
+from esker.node.files.etcd_files.convert import ConversionError
+from esker.node.files.etcd_files.replay import replay
 from esker.raft.core.types import Entry, EntryType
 from tests.bench.bench_space_kubernetes import field
 from tests.unit.node.apply_fixture import Machine
