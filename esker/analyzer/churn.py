@@ -16,8 +16,8 @@ from esker.analyzer.groups import BUSY_REVISIONS, HOT_REVISIONS, Group, Habit
 from esker.analyzer.rewrites import Flapping, Rewrites
 from esker.analyzer.verdict import percent
 from esker.analyzer.wording import origins, subject
-from esker.node.runtime.sizes import human_bytes
 from esker.objects.changes import listed
+from esker.units.sizes import human_bytes
 
 WASTE_BYTES_MIN = 500_000
 """Less history than this has no culprit, unless it matters against the quota."""

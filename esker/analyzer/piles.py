@@ -18,9 +18,9 @@ from esker.analyzer.findings import Cause, Finding, counted
 from esker.analyzer.groups import Group, Habit, combined
 from esker.analyzer.kubernetes import HELM, TERMINATING, ObjectFacts, plural
 from esker.analyzer.wording import origins, subject, text_of
-from esker.node.runtime.durations import human_duration
-from esker.node.runtime.sizes import human_bytes
 from esker.objects.changes import listed
+from esker.units.durations import human_duration
+from esker.units.sizes import human_bytes
 
 MANY_KEYS = 100
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import msgspec
 
+from esker.advice import Severity
 from esker.analyzer.prefixes import Prefix
 from esker.analyzer.report import SpaceReport
 from esker.analyzer.verdict import Fix, Verdict
 from esker.analyzer.wording import text_of
-from esker.node.space.advice import Severity
 
 
 def json_of(report: SpaceReport) -> dict[str, Any]:

@@ -31,7 +31,7 @@ from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
 from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
-from esker.node.files.truncation import TruncatedFile, check_complete, digests, is_lmdb
+from esker.truncation import TruncatedFile, check_complete, digests, is_lmdb
 
 ROWS_PER_READ = 100
 """Rows per batch. A small batch stays in the CPU cache until it is analyzed, and bounds memory when

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import NamedTuple
 
+from esker import advice
+from esker.advice import FREE_BYTES, FULL_FRACTION, HISTORY_MAX, Severity
 from esker.analyzer.findings import Cause, FileFacts, Finding
-from esker.node.runtime.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
-from esker.node.space import advice
-from esker.node.space.advice import FREE_BYTES, FULL_FRACTION, HISTORY_MAX, Severity
+from esker.units.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
 
 
 class Fix(Enum):

@@ -15,7 +15,6 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from esker.analyzer.analysis import count_keys
-from esker.analyzer.cluster import etcd_settings, file_report, member_report
 from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, comparable
 from esker.analyzer.prefixes import Keys
@@ -29,6 +28,7 @@ from esker.client import BlockingClient, Unimplemented, rpcs
 from esker.ctl.progress import TERMINAL
 from esker.node.api.messages import RangeRequest
 from esker.node.api.timeline import Timeline
+from esker.space_report import etcd_settings, file_report, member_report
 
 FILE_SECONDS_MIN = 3000
 """Files whose modification times are closer than this were probably just copied."""

@@ -12,17 +12,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from esker.doctor.facts import Headroom, MemberFacts, headroom
-from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
-from esker.node.runtime.durations import human_duration
-from esker.node.runtime.quantile import quantile, since
-from esker.node.runtime.sizes import human_bytes
-from esker.node.space import advice
-from esker.node.space.advice import (
+from esker import advice
+from esker.advice import (
     FULL_FRACTION,
     HISTORY_MAX,
     Severity,
 )
+from esker.doctor.facts import Headroom, MemberFacts, headroom
+from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
+from esker.units.durations import human_duration
+from esker.units.quantile import quantile, since
+from esker.units.sizes import human_bytes
 
 PREFIX_FULL_FRACTION = 0.8
 LAG_MAX = 1000

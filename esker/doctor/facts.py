@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
+from esker.advice import FULL_IMMINENT_SECONDS
 from esker.node.api.status import CONNECTION_LIMIT
-from esker.node.runtime.durations import human_duration
-from esker.node.runtime.quantile import Buckets
-from esker.node.runtime.sizes import human_bytes
-from esker.node.space.advice import FULL_IMMINENT_SECONDS
+from esker.units.durations import human_duration
+from esker.units.quantile import Buckets
+from esker.units.sizes import human_bytes
 
 
 class PrefixLimit(NamedTuple):

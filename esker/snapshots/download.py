@@ -15,9 +15,9 @@ from esker.client import (
     rpcs,
 )
 from esker.node.api.messages import StatusResponse
-from esker.node.files.truncation import DIGEST_BYTES, PAGE_BYTES
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.errors import SnapshotError
+from esker.truncation import DIGEST_BYTES, PAGE_BYTES
 
 PROBE_SECONDS = 3.0
 """How long a member has to answer a health check, if the client has no timeout."""

@@ -21,10 +21,10 @@ from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone
 from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file
 from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
-from esker.node.files.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError
+from esker.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
 
 _ROW_KEY = struct.Struct(">qcq")
 _CANNOT_SYNC = errno.EACCES, errno.EBADF, errno.EINVAL, errno.ENOSYS, errno.ENOTSUP

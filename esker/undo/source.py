@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import NamedTuple
 
+from esker.advice import FULL_FRACTION
 from esker.backup.catalog import Catalog
 from esker.backup.destination import open_destination
 from esker.backup.errors import UnknownTime
@@ -17,7 +18,6 @@ from esker.backup.times import describe_history, revision_at
 from esker.client import BlockingClient, Compacted, KeyValue, PermissionDenied, rpcs
 from esker.client.codec import decode
 from esker.node.api.messages import RangeRequest, ResponseHeader
-from esker.node.space.advice import FULL_FRACTION
 from esker.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
 from esker.undo.plan import Change, LeaseOptions, Plan, make_plan

@@ -18,8 +18,8 @@ from esker.node.api.fields import FieldKind, fields_of
 from esker.node.api.rpcs import RPCS
 from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
-from esker.node.runtime.durations import human_duration
 from esker.node.runtime.memory import Account
+from esker.units.durations import human_duration
 
 log = logging.getLogger("esker.calls")
 

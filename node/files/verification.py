@@ -25,9 +25,9 @@ from esker.node.files.bootstrap import (
     is_interrupted_founding,
 )
 from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
-from esker.node.files.truncation import digests
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, WalState, replay_directory
+from esker.truncation import digests
 
 
 class Verdict(NamedTuple):

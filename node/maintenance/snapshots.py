@@ -30,7 +30,7 @@ from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.api.errors import CopyFailed, TooManyRequests
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
-from esker.node.runtime.sizes import human_bytes
+from esker.units.sizes import human_bytes
 
 log = logging.getLogger("esker.maintenance")
 

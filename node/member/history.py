@@ -15,8 +15,8 @@ from esker.node.activity.observer import LATENCY_BOUNDS, Observer
 from esker.node.api.status import OK
 from esker.node.member.parts import Parts
 from esker.node.runtime.histograms import Histogram
-from esker.node.runtime.quantile import Buckets, quantile, since
 from esker.node.server.counters import ApiCounters
+from esker.units.quantile import Buckets, quantile, since
 
 STEP_SECONDS = 10
 RINGS = {"hour": (1, 360), "day": (12, 720)}

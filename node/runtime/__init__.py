@@ -6,6 +6,5 @@ process, interpreter   resource limits, and GC and GIL tuning
 feature                a part's background task, sweep and metrics
 children               child processes for CPU-bound work
 failpoint              crash and delay injection for tests
-sizes, durations       bytes and seconds, formatted for people
 systemd                readiness notification
 """

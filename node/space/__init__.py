@@ -5,6 +5,5 @@ auto_defrag     returns free pages to the file system when the member is quiet
 alarm           raises and clears the NOSPACE alarm
 diagnosis       explains that alarm in the log and in error details
 prefix_quotas   drives the count of a new prefix quota's keys, and logs rejected writes
-advice          thresholds and remedies, shared with `eskerctl space` and `doctor`
 reports         runs `esker.analyzer` on the live database
 """

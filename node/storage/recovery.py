@@ -30,10 +30,10 @@ from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import RESTORES, STAGING, Directories
 from esker.node.files.etcd_files.convert import Advance
 from esker.node.files.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
-from esker.node.files.truncation import digests
 from esker.node.net.tls import peer_dialer
 from esker.node.storage.damage import read_note, remove_note, write_note
 from esker.raft.wal.disk import Disk
+from esker.truncation import digests
 
 log = logging.getLogger("esker.repair")
 

@@ -28,7 +28,7 @@ from esker.node.api.messages import (
     HashKVResponse,
     StatusResponse,
 )
-from esker.node.runtime.sizes import human_bytes
+from esker.units.sizes import human_bytes
 
 Result = TypeVar("Result")
 

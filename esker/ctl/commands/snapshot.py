@@ -24,7 +24,6 @@ from esker.node.files.restore import (
     revision_by_clock,
 )
 from esker.node.files.verification import verify_backup, verify_member
-from esker.node.runtime.sizes import human_bytes
 from esker.raft.wal.replay import NewerWal
 from esker.snapshots.download import choose_endpoint, download
 from esker.snapshots.file_hash import hash_file
@@ -36,6 +35,7 @@ from esker.snapshots.files import (
     summarize,
 )
 from esker.snapshots.ownership import inherit_owner
+from esker.units.sizes import human_bytes
 
 
 @click.group("snapshot", cls=Group)

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from esker.analyzer.analysis import Progress, analyze
-from esker.analyzer.cluster import etcd_settings
 from esker.analyzer.report_json import json_of
 from esker.client import (
     BlockingCall,
@@ -29,6 +28,7 @@ from esker.doctor.locate import MemberUnreachable, locate
 from esker.node.api import messages as m
 from esker.node.api.console_messages import TopResponse
 from esker.snapshots.download import download
+from esker.space_report import etcd_settings
 
 _QUICK: tuple[rpcs.Rpc[Any, Any], ...] = (
     *(rpcs.RANGE, rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN),

@@ -17,9 +17,9 @@ from esker.analyzer.verdict import percent
 from esker.analyzer.wording import shortened
 from esker.backup.moments import show_time
 from esker.ctl.output import emit
-from esker.node.runtime.durations import human_duration
-from esker.node.runtime.sizes import human_bytes
 from esker.objects.display import one_line
+from esker.units.durations import human_duration
+from esker.units.sizes import human_bytes
 
 BAR_WIDTH = 24
 ROWS_SHOWN = 10

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 import yaml
 
+from esker.advice import FULL_SOON_SECONDS
 from esker.doctor import checks
 from esker.doctor.checks import Check, Problem, Severity
 from esker.doctor.facts import MemberFacts, PrefixLimit, headroom
 from esker.node.api.status import connection_limit
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS
-from esker.node.space.advice import FULL_SOON_SECONDS
 
 ROOT = Path(__file__).parents[3]
 GIB, DAY = 1 << 30, 86_400
