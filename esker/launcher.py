@@ -18,7 +18,7 @@ from typing import BinaryIO
 from esker.node.runtime import interpreter
 
 # -P keeps the working directory off sys.path, where it could shadow our imports.
-COMMAND = (sys.executable, "-P", "-m", "esker.launcher")
+COMMAND = (sys.executable, "-P", "-m", __name__)
 LIFELINE_VARIABLE = "ESKER_LIFELINE_FD"
 STOP_SECONDS = 20.0
 

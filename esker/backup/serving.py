@@ -14,7 +14,6 @@ import logging
 import os
 import socket
 import ssl
-import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -32,13 +31,14 @@ _CHUNK_BYTES = 1 << 20
 
 
 class SnapshotServer:
-    """`settings` are those with which the backup reaches the cluster."""
+    """`settings` are those with which the backup reaches the cluster. `eskerctl` is a command."""
 
-    def __init__(self, destination: str, settings: Settings) -> None:
+    def __init__(self, destination: str, settings: Settings, eskerctl: Sequence[str]) -> None:
         """Raises OSError if the cluster uses TLS, and the files for that are missing."""
         addresses = [settings.address_of(each) for each in parse_endpoints(settings.endpoints)]
         self._destination = destination
         self._settings = settings
+        self._eskerctl = eskerctl
         self._hosts = [address.host for address in addresses]
         self._is_tls = any(address.is_tls for address in addresses)
         if self._is_tls:
@@ -101,10 +101,9 @@ class SnapshotServer:
 
     async def _restore(self, path: str, options: Sequence[str]) -> None:
         """Run the command that an operator would, so that its rules and its advice apply."""
-        program = [] if getattr(sys, "frozen", False) else ["-m", "esker.ctl"]
         # The member bumps the revision itself.
         arguments = ["backup", "restore", self._destination, path, "--bump-revision=0", *options]
-        done = await run_child([sys.executable, *program, *arguments])
+        done = await run_child([*self._eskerctl, *arguments])
         if done.status:
             log.error("cannot serve a snapshot: %s", done.reason)
             raise web.HTTPConflict(text=done.stderr or done.reason)

@@ -5,6 +5,10 @@ from __future__ import annotations
 import os
 import sys
 
+from esker import ctl
+
+ESKERCTL = (sys.executable, *(() if getattr(sys, "frozen", False) else ("-m", ctl.__name__)))
+
 
 def user_environment() -> dict[str, str]:
     """Return the environment for a user's command.

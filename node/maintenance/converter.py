@@ -13,7 +13,9 @@ import sys
 
 from esker.mvcc.errors import CorruptionError
 from esker.node.files.etcd_files.convert import write_etcd_file
-from esker.node.maintenance.snapshots import DAMAGED
+
+DAMAGED = 3
+"""The exit status if the copy is damaged."""
 
 
 def main(member: int, source: int, target: int) -> int:

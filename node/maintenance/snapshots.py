@@ -28,6 +28,7 @@ from typing import BinaryIO
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.api.errors import CopyFailed, TooManyRequests
+from esker.node.maintenance import converter
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
 from esker.units.sizes import human_bytes
@@ -39,10 +40,8 @@ SNAPSHOTS_MAX = 4
 RESERVE_BYTES = 128 << 20
 """Disk space that a snapshot must leave free. The member stops if it cannot extend its WAL."""
 FREE_BYTES = 1 << 20
-DAMAGED = 3
-"""The converter's exit status if the copy is damaged."""
 
-_CONVERTER = (sys.executable, "-P", "-m", "esker.node.maintenance.converter")
+_CONVERTER = (sys.executable, "-P", "-m", converter.__name__)
 
 
 class Snapshots:
@@ -111,7 +110,7 @@ class Snapshots:
         descriptors = copy.fileno(), file.fileno()
         command = *_CONVERTER, *map(str, (os.getpid(), *descriptors))
         ended = await run_child(command, pass_fds=descriptors)
-        if ended.status == DAMAGED:
+        if ended.status == converter.DAMAGED:
             raise self._backend.damaged(f"in a copy of it, {ended.reason}")
         if ended.status:
             raise OSError(f"cannot convert the snapshot: {ended.reason}")

@@ -12,12 +12,13 @@ import sys
 
 import msgspec
 
+from esker import objects
 from esker.node.api.console_messages import DescribeRequest, DescribeResponse
 from esker.node.api.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 from esker.node.apply.requests import Caller
 from esker.node.runtime.children import run_child
 
-COMMAND = (sys.executable, "-P", "-m", "esker.objects")
+COMMAND = (sys.executable, "-P", "-m", objects.__name__)
 VALUES_MAX = 32
 """The console compares eleven revisions at a time."""
 CALLS_MAX = 8

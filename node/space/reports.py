@@ -17,6 +17,7 @@ import re
 import sys
 from collections.abc import Callable, Mapping
 
+from esker import analyzer
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
 from esker.node.api.errors import AnalysisFailed, TooManyRequests
@@ -132,7 +133,7 @@ class SpaceReports(Feature):
             analysis.ended.set()
 
     async def _analyze(self, prefix: bytes, analysis: Analysis) -> bytes | AnalysisFailed:
-        command = (sys.executable, "-P", "-m", "esker.analyzer", self._data_dir, prefix.hex())
+        command = (sys.executable, "-P", "-m", analyzer.__name__, self._data_dir, prefix.hex())
         try:
             ended = await run_child(
                 (*command, json.dumps(self._settings())), on_output=analysis.read_progress

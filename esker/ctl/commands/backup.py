@@ -49,6 +49,7 @@ from esker.backup.replay import replay_tail
 from esker.backup.shipper import Shipper
 from esker.backup.status import Status
 from esker.client.settings import Settings
+from esker.ctl.executable import ESKERCTL
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
@@ -161,7 +162,8 @@ def _serve_snapshots(address: str, destination: str, settings: Settings) -> None
     from esker.backup.serving import SnapshotServer  # aiohttp is slow to import.
 
     try:
-        server, (host, port) = SnapshotServer(destination, settings), _host_and_port(address)
+        server = SnapshotServer(destination, settings, ESKERCTL)
+        host, port = _host_and_port(address)
         listener = dual_stack_socket(host, port) or socket.create_server((host, port))
     except (OSError, ValueError) as error:
         fail(f"cannot serve snapshots on {address}: {error}", BAD_ARGUMENTS)
