@@ -5,7 +5,7 @@ from pathlib import Path
 root = Path(SPECPATH)
 package_data = [
     (str(file), str(file.parent.relative_to(root)))
-    for folder in ("esker/analyzer", "esker/ctl", "esker/objects", "esker/node/server/http/static")
+    for folder in ("esker/analyzer", "esker/ctl", "esker/objects", "esker/node/web/static")
     for file in (root / folder).rglob("*")
     if file.is_file() and file.suffix not in (".py", ".pyc")
 ]

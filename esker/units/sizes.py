@@ -1,6 +1,4 @@
-"""Formats byte sizes for the CLI and the log. `size` in node/server/http/static/lib/format.js must
-agree.
-"""
+"""Formats byte sizes for the CLI and the log, as `size` in node/web/static/lib/format.js does."""
 
 from __future__ import annotations
 

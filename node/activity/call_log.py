@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
-from esker.node.activity.keys import main_operation, operations, printable
 from esker.node.api import messages as m
 from esker.node.api.errors import NoSpace, TooManyRequests
 from esker.node.api.fields import FieldKind, fields_of
@@ -19,6 +18,7 @@ from esker.node.api.rpcs import RPCS
 from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.memory import Account
+from esker.node.traffic.keys import main_operation, operations, printable
 from esker.units.durations import human_duration
 
 log = logging.getLogger("esker.calls")

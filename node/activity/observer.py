@@ -11,14 +11,14 @@ from typing import Any, Final
 from esker.mvcc.kv import WatchMessage
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.node.activity.call_log import Call, CallLog
-from esker.node.activity.keys import main_operation, prefix_of, range_prefix
-from esker.node.activity.report import WINDOW_SECONDS, Report
-from esker.node.activity.traffic import Cell, Subject, Traffic
 from esker.node.api import messages as m
 from esker.node.apply.txn import is_read_only
 from esker.node.runtime.histograms import Durations, doubling
 from esker.node.runtime.memory import Account
 from esker.node.runtime.scheduler import Scheduler
+from esker.node.traffic.counting import Cell, Subject, Traffic
+from esker.node.traffic.keys import main_operation, prefix_of, range_prefix
+from esker.node.traffic.report import WINDOW_SECONDS, Report
 
 SAMPLING: Final = 20
 SMALL_BYTES: Final = 8 << 10

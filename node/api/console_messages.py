@@ -26,7 +26,7 @@ class DescribeResponse(ApiMessage):
 
 
 class TopResponse(Response):
-    """`report` is a `node.activity.report.Report`. The header has no revision."""
+    """`report` is a `node.traffic.report.Report`. The header has no revision."""
 
     revision: Header = 0
     report: Json = b""

@@ -25,7 +25,6 @@ from esker.node.server.connections import Connections
 from esker.node.server.counters import ApiCounters
 from esker.node.server.grpc.request import GrpcRules
 from esker.node.server.health import Health
-from esker.node.server.http.origins import OriginPolicy
 from esker.node.server.routes import Route, routes_of
 from esker.node.server.server import HttpServer, connections_max
 from esker.node.server.site import Monitoring, Site
@@ -48,6 +47,7 @@ from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
+from esker.node.web.origins import OriginPolicy
 
 GRPC_OVERHEAD_BYTES = 512 << 10
 """How much larger than `--max-request-bytes` a message may be before it is rejected unread."""

@@ -12,9 +12,9 @@ from esker.node.server.calls import Calls
 from esker.node.server.connections import Connections
 from esker.node.server.grpc.request import GrpcRules
 from esker.node.server.health import Health
-from esker.node.server.http.origins import OriginPolicy
 from esker.node.server.refusals import Refusals
 from esker.node.server.routes import Route
+from esker.node.web.origins import OriginPolicy
 from esker.raft.net.throttle import ThrottledWarnings
 
 if TYPE_CHECKING:

@@ -7,7 +7,6 @@ import asyncio
 import msgspec
 
 from esker.node.activity.observer import Observer
-from esker.node.activity.report import WINDOW_SECONDS, MemberState, Report, combined
 from esker.node.api.console_messages import TopResponse
 from esker.node.api.errors import MemberNotFound, MemberUnreachable
 from esker.node.api.messages import EmptyMessage
@@ -15,6 +14,7 @@ from esker.node.apply.members import Members
 from esker.node.apply.requests import Caller
 from esker.node.membership.forward import MemberForwarder
 from esker.node.net.peer_rpc import PeerMethod
+from esker.node.traffic.report import WINDOW_SECONDS, MemberState, Report, combined
 
 GRACE_SECONDS = 1.0
 """How much longer than the measurement itself to wait for another member."""

@@ -67,7 +67,7 @@ def inside(image: str, volume: str, command: str) -> str:
 def test_the_package_data_is_included(executable: Path) -> None:
     tracked = [
         path
-        for folder in ("esker/objects", "esker/node/server/http/static")
+        for folder in ("esker/objects", "esker/node/web/static")
         for path in (ROOT / folder).rglob("*")
         if path.is_file() and path.suffix not in (".py", ".pyc")
     ]

@@ -25,7 +25,7 @@ from esker.ctl.options import error_text, new_client, until_interrupted, write_f
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command
 from esker.doctor.activity import measure
-from esker.node.activity.report import COLUMNS, ROWS, WINDOW_SECONDS, Report, Row
+from esker.node.traffic.report import COLUMNS, ROWS, WINDOW_SECONDS, Report, Row
 from esker.units.sizes import human_bytes
 
 _WIDTH = 140

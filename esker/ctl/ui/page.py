@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from importlib.resources import files
 from typing import Any
 
-_FOLDER = files("esker.node.server.http") / "static"
+_FOLDER = files("esker.node.web") / "static"
 _MODULES = (
     *("lib/bytes.js", "lib/dom.js", "lib/format.js", "lib/treemap.js", "lib/map.js"),
     *("lib/report.js", "standalone.js"),

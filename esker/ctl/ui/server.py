@@ -30,8 +30,8 @@ from esker.node.api.console_messages import DescribeRequest, DescribeResponse
 from esker.node.api.messages import Response, ResponseHeader, WatchRequest, WatchResponse
 from esker.node.api.status import HTTP_STATUS, INVALID_ARGUMENT, MalformedMessage
 from esker.node.codec.json_codec import JsonCodec, decoder
-from esker.node.server.http.console import CONTENT_TYPES, HEADERS, Console
-from esker.node.server.http.origins import OriginPolicy
+from esker.node.web.console import CONTENT_TYPES, HEADERS, Console
+from esker.node.web.origins import OriginPolicy
 from esker.objects.describe import describe
 
 Request = TypeVar("Request")

@@ -20,10 +20,10 @@ from aiohttp.typedefs import Handler
 from esker.node.server.connections import LINGER_SECONDS
 from esker.node.server.http.api import JsonApi
 from esker.node.server.http.connection import PageRequest
-from esker.node.server.http.console import Console
-from esker.node.server.http.pages import Pages, not_found, redirect
+from esker.node.server.http.pages import Pages, redirect
 from esker.node.server.http.request import connection_of
 from esker.node.server.routes import VERSIONS
+from esker.node.web.console import Console, not_found
 
 if TYPE_CHECKING:
     from esker.node.server.site import Site

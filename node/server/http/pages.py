@@ -10,6 +10,7 @@ from aiohttp.typedefs import Handler
 
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION, VERSION
 from esker.node.server.http.request import connection_of
+from esker.node.web.console import not_found, require_get
 
 if TYPE_CHECKING:
     from esker.node.server.site import Site
@@ -68,15 +69,6 @@ class Pages:
     async def history(self, request: web.Request) -> web.Response:
         require_get(request)
         return _json(await connection_of(request).schedule(self._monitoring.history))
-
-
-def require_get(request: web.Request, *, or_head: bool = False) -> None:
-    if request.method != "GET" and not (or_head and request.method == "HEAD"):
-        raise web.HTTPMethodNotAllowed(request.method, ["GET"], text="Method Not Allowed\n")
-
-
-async def not_found(_request: web.Request) -> web.Response:
-    return web.Response(status=404, text="404 page not found\n")
 
 
 def redirect(location: str) -> Handler:

@@ -8,8 +8,8 @@ from aiohttp import web
 
 from esker.node.runtime.memory import SMALL_BYTES
 from esker.node.server.http.connection import HttpConnection
-from esker.node.server.http.origins import OriginPolicy
 from esker.node.services.methods import Credentials
+from esker.node.web.origins import OriginPolicy
 
 
 class BodyTooLarge(Exception):

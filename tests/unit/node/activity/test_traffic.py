@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.activity.heavy_hitters import HeavyHitters
-from esker.node.activity.keys import prefix_of, printable
-from esker.node.activity.report import Report, Row, combined
-from esker.node.activity.traffic import Cell, Traffic
+from esker.node.traffic.counting import Cell, Traffic
+from esker.node.traffic.heavy_hitters import HeavyHitters
+from esker.node.traffic.keys import prefix_of, printable
+from esker.node.traffic.report import Report, Row, combined
 
 
 @dataclass(eq=False)

@@ -10,8 +10,8 @@ import pytest
 from yarl import URL
 
 from esker.node.config.settings import NodeConfig
-from esker.node.server.http.console import CONTENT_TYPES, FOLDER, POLICY
-from esker.node.server.http.origins import OriginPolicy
+from esker.node.web.console import CONTENT_TYPES, FOLDER, POLICY
+from esker.node.web.origins import OriginPolicy
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.http_client import Client, started
 

@@ -1,5 +1,5 @@
 // The Top view: which clients and prefixes cause the load. Each request is one measurement, which
-// takes two seconds; node/activity/report.py describes the result.
+// takes two seconds; node/traffic/report.py describes the result.
 //
 // URL: #top?sort=COLUMN
 

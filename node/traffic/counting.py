@@ -17,9 +17,9 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import astuple
 
-from esker.node.activity.heavy_hitters import HeavyHitters
-from esker.node.activity.keys import printable
-from esker.node.activity.report import RATES, Report, Row, largest, load_of
+from esker.node.traffic.heavy_hitters import HeavyHitters
+from esker.node.traffic.keys import printable
+from esker.node.traffic.report import RATES, Report, Row, largest, load_of
 from esker.objects.writers import OBJECT_STARTS, writer_of
 
 CELLS_MAX = 256

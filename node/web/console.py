@@ -14,8 +14,6 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from esker.node.server.http.pages import not_found, require_get
-
 FOLDER = Path(__file__).resolve().with_name("static")
 
 CONTENT_TYPES = {
@@ -88,6 +86,15 @@ class Console:
         if file.gzipped is not None and "gzip" in request.headers.get("Accept-Encoding", ""):
             return web.Response(body=file.gzipped, headers=headers | {"Content-Encoding": "gzip"})
         return web.Response(body=file.content, headers=headers)
+
+
+def require_get(request: web.Request, *, or_head: bool = False) -> None:
+    if request.method != "GET" and not (or_head and request.method == "HEAD"):
+        raise web.HTTPMethodNotAllowed(request.method, ["GET"], text="Method Not Allowed\n")
+
+
+async def not_found(_request: web.Request) -> web.Response:
+    return web.Response(status=404, text="404 page not found\n")
 
 
 class _File(NamedTuple):

@@ -1,0 +1,1 @@
+"""The figures of `eskerctl top`, which a member counts from calls and eskerctl from a watch."""
