@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from esker.node.activity.observer import LATENCY_BOUNDS, Observer
 from esker.node.api.status import OK
-from esker.node.member.parts import Parts
-from esker.node.runtime.histograms import Histogram
+from esker.node.replication.replica import Replica
+from esker.node.runtime.histograms import Histogram, Histograms
 from esker.node.server.counters import ApiCounters
 from esker.units.quantile import Buckets, quantile, since
 
@@ -39,17 +39,19 @@ class Reading(NamedTuple):
     sizes: Mapping[str, int]
 
 
-def read(parts: Parts, api: ApiCounters, observer: Observer, now: float) -> Reading:
+def read(
+    replica: Replica, histograms: Histograms, api: ApiCounters, observer: Observer, now: float
+) -> Reading:
     methods = [method for method in api.methods if method.rpc.name in _READS + _WRITES]
     calls = {method.rpc.name: sum(method.handled.values()) for method in methods}
-    size, histograms = parts.replica.backend.size(), parts.histograms
+    size = replica.backend.size()
     return Reading(
         now,
         totals={
             "reads": sum(calls[name] for name in _READS),
             "writes": sum(calls[name] for name in _WRITES),
             "errors": sum(calls.values()) - sum(method.handled[OK] for method in methods),
-            "revisions": parts.replica.store.current_rev,
+            "revisions": replica.store.current_rev,
         },
         histograms={
             "request": dict(zip(LATENCY_BOUNDS, accumulate(observer.latencies), strict=True)),

@@ -14,7 +14,8 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from itertools import accumulate
+from dataclasses import dataclass
+from itertools import accumulate, chain
 from typing import Any
 
 from prometheus_client import Metric, ProcessCollector, generate_latest
@@ -24,12 +25,18 @@ from prometheus_client.registry import Collector
 from esker.node.api.rpcs import Kind
 from esker.node.api.status import CODE_NAMES
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
-from esker.node.member.parts import Parts
+from esker.node.apply.members import Members
+from esker.node.config.settings import NodeConfig
+from esker.node.kv.reader import Reader
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.replica import Replica
 from esker.node.runtime.build import build_name
-from esker.node.runtime.histograms import Durations
+from esker.node.runtime.histograms import Durations, Histograms
+from esker.node.runtime.memory import MemoryBudget
 from esker.node.server.counters import ApiCounters
 from esker.node.services.methods import Method
 from esker.raft.core.versions import PROTOCOL_VERSION
+from esker.raft.net.tcp_transport import TcpTransport
 
 _STARTED = time.time()
 
@@ -39,29 +46,25 @@ _ADDED_TOTAL = re.compile(
 """prometheus_client appends `_total` to every counter, but these four lack it in etcd."""
 
 
-def render(parts: Parts, api: ApiCounters) -> bytes:
+def render(metrics: Iterable[Metric], histograms: Histograms, api: ApiCounters) -> bytes:
     """Return the current values in Prometheus's text format, spelled as etcd spells them.
 
     Go prints whole numbers without `.0`, and scripts that were written for etcd match on that.
     """
-    page = generate_latest(_MemberCollector(parts, api))
+    page = generate_latest(_MemberCollector(metrics, histograms, api))
     page = _ADDED_TOTAL.sub(rb"\1", page).replace(b".0\n", b"\n")
     return page + "".join(_handled(api.methods)).encode()
 
 
+@dataclass(eq=False)
 class _MemberCollector(Collector):
-    def __init__(self, parts: Parts, api: ApiCounters) -> None:
-        self._parts = parts
-        self._api = api
+    metrics: Iterable[Metric]
+    histograms: Histograms
+    api: ApiCounters
 
     def collect(self) -> Iterator[Metric]:
-        for section in (_raft, _member, _store, _operations, _peers, _durations):
-            yield from section(self._parts)
-        for feature in self._parts.features:
-            yield from feature.metrics()
-        yield from _api(self._api)
-        yield from _process()
-        for histogram in (*self._parts.histograms.collect(), _rpc_latency(self._api)):
+        yield from chain(self.metrics, _api(self.api), _process())
+        for histogram in (*self.histograms.collect(), _rpc_latency(self.api)):
             if histogram.samples:
                 yield _as_in_go(histogram)
 
@@ -90,9 +93,8 @@ def _info(name: str, description: str, label: str, value: str) -> Metric:
     return gauge
 
 
-def _raft(parts: Parts) -> Iterator[Metric]:
-    consensus, replica, reads = parts.consensus, parts.replica, parts.consensus.reads
-    name = "etcd_server_"
+def of_raft(consensus: Consensus, replica: Replica, late_ticks: int) -> Iterator[Metric]:
+    reads, name = consensus.reads, "etcd_server_"
     yield _gauge(name + "has_leader", "1 if this member has a leader.", consensus.leader != 0)
     yield _gauge(name + "is_leader", "1 if this member is the leader.", consensus.is_leader)
     yield _gauge(name + "is_learner", "1 if this member is a learner.", consensus.is_learner)
@@ -119,12 +121,14 @@ def _raft(parts: Parts) -> Iterator[Metric]:
     yield _counter(
         name + "heartbeat_send_failures_total",
         "Raft ticks that ran late, delaying their heartbeats.",
-        parts.driver.late_ticks,
+        late_ticks,
     )
 
 
-def _member(parts: Parts) -> Iterator[Metric]:
-    members, name = parts.replica.applier.members, "etcd_server_"
+def of_member(
+    config: NodeConfig, own: int, replica: Replica, budget: MemoryBudget, quota: int
+) -> Iterator[Metric]:
+    members, name = replica.applier.members, "etcd_server_"
     yield _gauge(
         "esker_member_waiting",
         "1 while this member waits for its cluster and serves no clients.",
@@ -136,8 +140,7 @@ def _member(parts: Parts) -> Iterator[Metric]:
         "origin",
         f"{members.origin:x}",
     )
-    yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", parts.quota.bytes)
-    budget = parts.budget
+    yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", quota)
     yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)
     yield _gauge("esker_client_memory_limit_bytes", "The client memory budget.", budget.limit)
     yield _gauge(
@@ -150,16 +153,15 @@ def _member(parts: Parts) -> Iterator[Metric]:
         "Connections closed to stay within the memory budget.",
         budget.evictions_total,
     )
-    compacts = parts.config.compaction[1] > 0
+    compacts = config.compaction[1] > 0
     yield _gauge("esker_auto_compaction_enabled", "1 if automatic compaction is on.", compacts)
     yield _gauge(
         "esker_auto_compaction_by_space",
         "1 if history is compacted whenever it takes too much of the quota.",
-        compacts and parts.config.compaction[0] == "space",
+        compacts and config.compaction[0] == "space",
     )
     yield _info(name + "version", "The etcd API version.", "server_version", API_VERSION)
-    member_id = f"{parts.consensus.member_id:x}"
-    yield _info(name + "id", "This member's ID.", "server_id", member_id)
+    yield _info(name + "id", "This member's ID.", "server_id", f"{own:x}")
     runtime = f"{sys.implementation.name} {sys.version.split()[0]}"
     yield _info(name + "go_version", "The Python version.", "server_go_version", runtime)
     cluster = CLUSTER_VERSION[:3]
@@ -174,12 +176,12 @@ def _member(parts: Parts) -> Iterator[Metric]:
     yield _gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a received snapshot is being installed.",
-        parts.replica.installing,
+        replica.installing,
     )
 
 
-def _store(parts: Parts) -> Iterator[Metric]:
-    backend, store = parts.replica.backend, parts.replica.store.status()
+def of_store(replica: Replica, log_bytes: int) -> Iterator[Metric]:
+    backend, store = replica.backend, replica.store.status()
     size, info = backend.size(), backend.info()
     yield _gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database file.", size.size)
     yield _gauge(
@@ -193,16 +195,17 @@ def _store(parts: Parts) -> Iterator[Metric]:
         "1 while the database is being defragmented.",
         info.rebuilding == "defrag",
     )
-    yield _gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", parts.log_bytes())
+    yield _gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", log_bytes)
     name = "etcd_debugging_mvcc_"
     yield _gauge(name + "keys_total", "Number of keys.", store.keys)
     yield _gauge(name + "current_revision", "Current revision.", store.current_rev)
     yield _gauge(name + "compact_revision", "Last compacted revision, or -1.", store.compact_rev)
+    yield from _operations(replica)
 
 
-def _operations(parts: Parts) -> Iterator[Metric]:
+def _operations(replica: Replica) -> Iterator[Metric]:
     """Yield operation counts. Some also appear under the name that older etcd releases use."""
-    counts = parts.replica.store.counts
+    counts = replica.store.counts
     for kind, value in (
         ("put", counts.puts),
         ("delete", counts.deletes),
@@ -218,7 +221,7 @@ def _operations(parts: Parts) -> Iterator[Metric]:
     )
 
 
-def _peers(parts: Parts) -> Iterator[Metric]:
+def of_peers(own: int, members: Members, transport: TcpTransport) -> Iterator[Metric]:
     def counter(name: str, description: str, *labels: str) -> CounterMetricFamily:
         return CounterMetricFamily("etcd_network_" + name, description, labels=labels)
 
@@ -230,7 +233,7 @@ def _peers(parts: Parts) -> Iterator[Metric]:
     active = GaugeMetricFamily(
         "etcd_network_active_peers", "1 if a peer is connected.", labels=["Local", "Remote"]
     )
-    local, transport = f"{parts.consensus.member_id:x}", parts.transport
+    local = f"{own:x}"
     for member, counters in transport.counters.items():
         peer = f"{member:x}"
         sent.add_metric([peer], counters.sent_bytes)
@@ -244,7 +247,6 @@ def _peers(parts: Parts) -> Iterator[Metric]:
         "1 for a member of the cluster, 0 for a removed one.",
         labels=["Local", "Remote"],
     )
-    members = parts.replica.applier.members
     for number in (*(each.ID for each in members.list()), *members.removed()):
         known.add_metric([local, f"{number:x}"], not members.is_removed(number))
     yield from (sent, received, dropped, failed, active, lost, known)
@@ -270,7 +272,7 @@ def _etcd_name(name: str) -> str:
     return "Auth" + name if name.startswith(("User", "Role")) else _ETCD_NAMES.get(name, name)
 
 
-def _durations(parts: Parts) -> Iterator[Metric]:
+def of_durations(histograms: Histograms, reader: Reader, replica: Replica) -> Iterator[Metric]:
     def outcome(failed: bool) -> dict[str, str]:
         return {"success": "false" if failed else "true"}
 
@@ -286,25 +288,25 @@ def _durations(parts: Parts) -> Iterator[Metric]:
     yield _histogram(
         "etcd_server_request_duration_seconds",
         "Time from the arrival of a request to its response, by type.",
-        parts.histograms.requests,
+        histograms.requests,
         request,
     )
     yield _histogram(
         "etcd_server_range_duration_seconds",
         "Time to read a range, without the wait for the leader's confirmation.",
-        parts.reader.range_seconds,
+        reader.range_seconds,
         outcome,
     )
     yield _histogram(
         "etcd_server_apply_duration_seconds",
         "Time to execute a committed entry, by operation.",
-        parts.replica.apply_seconds,
+        replica.apply_seconds,
         entry,
     )
     yield _histogram(
         "etcd_disk_wal_write_duration_seconds",
         "Time to write one WAL batch, without the fsync.",
-        parts.histograms.wal_write,
+        histograms.wal_write,
         lambda _: {},
     )
 

@@ -1,17 +1,19 @@
 """The objects that serve a member's requests, and `compose`, which creates them on top of a
 replica and its driver.
 
-Each object gets only its own dependencies, through its constructor; only `compose` knows them all.
-`build` opens the disk and the network for them, `client_port` creates the services on top, and
-`run` runs them.
+Each object gets only its own dependencies, through its constructor; only `compose` and
+`new_client_port`, which creates the services on top, know them all. `build` opens the disk and the
+network for them, and `run` runs them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
+
+from prometheus_client import Metric
 
 from esker.node.auth.access import AccessControl
 from esker.node.auth.passwords import Passwords
@@ -24,6 +26,7 @@ from esker.node.maintenance.corruption_check import CorruptionCheck
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.maintenance.revision_times import RevisionTimes, SampleFile
 from esker.node.maintenance.scrubber import Scrubber
+from esker.node.member import metrics
 from esker.node.membership.forward import MemberForwarder
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.net.peer_rpc import PeerRpc
@@ -50,7 +53,7 @@ from esker.raft.net.tcp_transport import TcpTransport
 class Parts(NamedTuple):
     """The objects that the API, /metrics and the health checks use.
 
-    - `log_bytes()`: the bytes that this process has written to the WAL.
+    - `metrics()`: the current values of Raft, the store, the peers and the features.
     - `features`: everything that has a task, a sweep or metrics. A feature needs a field of its own
       only if other code calls it.
     """
@@ -58,7 +61,7 @@ class Parts(NamedTuple):
     config: NodeConfig
     cluster_id: int
     histograms: Histograms
-    log_bytes: Callable[[], int]
+    metrics: Callable[[], Iterator[Metric]]
     replica: Replica
     driver: RaftDriver
     transport: TcpTransport
@@ -121,6 +124,16 @@ def compose(
     leases = Leases(config, consensus, replica, peer_rpc, seconds=loop.time)
     corruption_check = CorruptionCheck(config, consensus, replica, database, peer_rpc)
     diagnosis = SpaceDiagnosis(quota, replica, database, reports, access)
+    budget = MemoryBudget(config.client_memory_bytes, loop.call_soon, loop.time)
+    reader = Reader(
+        replica,
+        consensus=consensus,
+        admission=admission,
+        access=access,
+        alarms=applier.alarms,
+        scheduler=scheduler,
+        fail=driver.fail,
+    )
     features = [
         consensus,
         access,
@@ -139,11 +152,21 @@ def compose(
         Scrubber(replica.backend, config.scrub_interval),
         replica,
     ]
+
+    def current_metrics() -> Iterator[Metric]:
+        yield from metrics.of_raft(consensus, replica, driver.late_ticks)
+        yield from metrics.of_member(config, own, replica, budget, quota.bytes)
+        yield from metrics.of_store(replica, log_bytes())
+        yield from metrics.of_peers(own, members, transport)
+        yield from metrics.of_durations(histograms, reader, replica)
+        for feature in features:
+            yield from feature.metrics()
+
     return Parts(
         config=config,
         cluster_id=identity.cluster_id,
         histograms=histograms,
-        log_bytes=log_bytes,
+        metrics=current_metrics,
         replica=replica,
         driver=driver,
         transport=transport,
@@ -151,16 +174,8 @@ def compose(
         consensus=consensus,
         access=access,
         scheduler=scheduler,
-        budget=MemoryBudget(config.client_memory_bytes, loop.call_soon, loop.time),
-        reader=Reader(
-            replica,
-            consensus=consensus,
-            admission=admission,
-            access=access,
-            alarms=applier.alarms,
-            scheduler=scheduler,
-            fail=driver.fail,
-        ),
+        budget=budget,
+        reader=reader,
         watches=watches,
         leases=leases,
         passwords=Passwords(config.bcrypt_cost),

@@ -18,7 +18,7 @@ from esker.node.config.peer_urls import same_addresses
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import check_snapshot_file
 from esker.node.maintenance.revision_times import RevisionTimes
-from esker.node.member.client_port import ClientPort
+from esker.node.member.client_port import new_client_port
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import OpenPort, open_waiting_port
 from esker.node.membership.survey import SameAddresses
@@ -63,7 +63,7 @@ class Seams(NamedTuple):
     fingerprint: Callable[[NodeConfig], object] = fingerprint
     identify_folders: Callable[[NodeConfig], object] = identify_folders
     record_times: Callable[[RevisionTimes], Any] = RevisionTimes.run
-    port: Callable[[Parts], Any] = ClientPort
+    port: Callable[[Parts], Any] = new_client_port
     waiting_port: OpenPort = open_waiting_port
     settle: Callable[[], None] = settle
     watch_limits: Limits | None = None

@@ -78,7 +78,7 @@ def values(field: Field) -> st.SearchStrategy[Any]:
 
 
 async def _methods(kind: Kind) -> dict[str, Method]:
-    routes = LoneMember().client_port.routes
+    routes = LoneMember().client_port.http.clients.routes
     return {
         path: route.method
         for path, route in routes.items()
@@ -447,6 +447,6 @@ async def test_the_requests_of_a_stream_count_as_received_bytes(kind: Any, size:
     stream = kind(member, "/v3/lease/keepalive", "")
     stream.send_request(LeaseKeepAliveRequest(7))
     await until(lambda: list(stream.responses()))
-    assert member.client_port.counters.received_bytes == size
+    assert member.counters.received_bytes == size
     stream.end()
     await member.stop()

@@ -15,7 +15,7 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
-from esker.node.member.client_port import ClientPort
+from esker.node.member.client_port import ClientPort, new_client_port
 from esker.node.member.lifecycle import run_member
 from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
@@ -304,7 +304,7 @@ class SimMember:
             transport.close()
             return
         if self.server is None:
-            self.server = ClientPort(self.parts)
+            self.server = new_client_port(self.parts)
             # With no URL this opens no socket; it only starts the check for idle clients.
             self.cluster.loop.create_task(self.server.start([]))
         connection = Sniffer(self.server.http.clients)

@@ -25,7 +25,7 @@ from esker.node.auth.tokens import digest_of, new_token_secret
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import MemberIdentity
 from esker.node.kv.watches import Watches
-from esker.node.member.client_port import ClientPort
+from esker.node.member.client_port import new_client_port
 from esker.node.member.parts import compose
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.replication.proposals import Proposals
@@ -151,8 +151,9 @@ class LoneMember:
         )._replace(database=elsewhere, member_changes=elsewhere, space_reports=elsewhere)
         replica.role_changed(SoftState(leader=MEMBER, role=Role.LEADER), TERM)
         self.auth = self.parts.access
-        self.client_port = ClientPort(self.parts)
-        self.methods = {method.rpc.name: method for method in self.client_port.counters.methods}
+        self.client_port = new_client_port(self.parts)
+        self.counters = self.client_port.http.clients.calls.counters
+        self.methods = {method.rpc.name: method for method in self.counters.methods}
         self.address = ("", 0)
 
     def feature(self, kind: type[F]) -> F:

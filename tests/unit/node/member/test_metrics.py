@@ -55,7 +55,7 @@ Sample = tuple[str, tuple[tuple[str, str], ...]]
 
 
 def page_of(member: LoneMember) -> str:
-    return render(member.parts, member.client_port.counters).decode()
+    return render(member.parts.metrics(), member.parts.histograms, member.counters).decode()
 
 
 def samples(member: LoneMember) -> dict[Sample, float]:
@@ -124,7 +124,7 @@ def test_peers(member: LoneMember) -> None:
 
 
 def test_calls_are_counted_by_the_version_of_the_client(member: LoneMember) -> None:
-    api = member.client_port.counters
+    api = member.counters
     methods = member.methods
     methods["KV/Put"].started, methods["Watch/Watch"].started = 5, 2
     for _ in range(3):
@@ -144,7 +144,7 @@ def test_calls_are_counted_by_the_version_of_the_client(member: LoneMember) -> N
 
 
 def test_a_client_cannot_add_long_or_duplicate_labels(member: LoneMember) -> None:
-    api = member.client_port.counters
+    api = member.counters
     for version in ("v" * 10_000, "unknown"):
         api.count_version(api.methods[0], version)
     page = page_of(member)

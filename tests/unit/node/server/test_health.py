@@ -19,7 +19,7 @@ CORRUPT = AlarmRequest(AlarmAction.ACTIVATE, 6, AlarmType.CORRUPT)
 
 @pytest.fixture
 def health(member: LoneMember) -> Health:
-    parts, counters = member.parts, member.client_port.counters
+    parts, counters = member.parts, member.counters
     return Health(parts.consensus, parts.reader, parts.replica.applier.alarms, counters)
 
 
@@ -39,7 +39,7 @@ async def test_alarms(
     member: LoneMember, health: Health, exclude: tuple[str, ...], reason: str
 ) -> None:
     await member.change(NOSPACE, CORRUPT)
-    counters = member.client_port.counters
+    counters = member.counters
     assert await health.health(exclude) == reason
     assert await health.health(exclude, serializable=True) == reason
     assert counters.unhealthy == (2 if reason else 0)

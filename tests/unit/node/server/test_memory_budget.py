@@ -323,7 +323,7 @@ async def test_an_unread_response_is_charged_in_full(member: LoneMember, large: 
     for number in range(40):
         key, data = b"k%02d" % number, bytes(500_000 if number % 3 else 0)
         await member.change(PutRequest(key, data) if large == "values" else PutRequest(key + data))
-    counters = member.client_port.counters
+    counters = member.counters
     with ask_and_read_nothing(member):
         await eventually(lambda: counters.sent_bytes)
         assert counters.sent_bytes < 2 * MIB

@@ -34,7 +34,7 @@ class Streams:
     def __init__(self, client: Client) -> None:
         self.member, self.port, self.address = client.member, client.port, client.address
         self.echo = EchoMethod()
-        self.port.routes[PATH] = self.echo.route()
+        self.port.http.clients.routes[PATH] = self.echo.route()
         self.client = aiohttp.ClientSession("http://{}:{}".format(*self.address))
         self.writers: list[asyncio.StreamWriter] = []
 
@@ -119,7 +119,7 @@ async def test_a_malformed_later_message_ends_the_input(streams: Streams, garbag
 async def test_an_error_before_the_first_response_sets_the_status(
     streams: Streams, fault: str, status: int
 ) -> None:
-    route, body = streams.port.routes[PATH], b'{"n":1}'
+    route, body = streams.port.http.clients.routes[PATH], b'{"n":1}'
     if fault == "rejected":
         streams.echo.open_error = NoLeader()
     elif fault == "too large":
@@ -134,7 +134,7 @@ async def test_an_error_before_the_first_response_sets_the_status(
 
 async def test_requests_in_the_body_wait_for_a_slow_reader(streams: Streams) -> None:
     count, message = 5000, b'{"n":1}'
-    streams.port.routes[PATH].frame = lambda _: b"x" * 10_000
+    streams.port.http.clients.routes[PATH].frame = lambda _: b"x" * 10_000
     reader = await streams.send(post(PATH, message * count))
     session = await streams.opened()
     (connection,) = streams.port.http.clients.connections.open
@@ -262,7 +262,7 @@ async def test_an_anonymous_snapshot_ends_if_authentication_arrives_first(stream
         await streams.member.change(*ENABLE_AUTH)
         yield SimpleNamespace(blob=b"secret")
 
-    streams.port.routes["/v3/maintenance/snapshot"].method.handler = blocks
+    streams.port.http.clients.routes["/v3/maintenance/snapshot"].method.handler = blocks
     async with streams.client.post("/v3/maintenance/snapshot", data="{}") as response:
         assert "user name is empty" in await response.text()
 
@@ -278,7 +278,7 @@ async def test_a_disconnect_cancels_a_silent_server_stream(streams: Streams) -> 
         finally:
             ended.set()
 
-    snapshot = streams.port.routes["/v3/maintenance/snapshot"]
+    snapshot = streams.port.http.clients.routes["/v3/maintenance/snapshot"]
     snapshot.method.handler = silence
     async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
         await socket.send_str("{}")
@@ -317,7 +317,7 @@ async def test_a_flood_of_frames_yields_to_the_event_loop(
         await soon(reader.readuntil(b"\r\n\r\n"))
         writer.write(frame * 1000 + b"\x81\x82\0\0\0\0{}")
         iterations = 0
-        while not member.client_port.counters.received_bytes:
+        while not member.counters.received_bytes:
             iterations += 1
             await asyncio.sleep(0)
         assert iterations > 100
