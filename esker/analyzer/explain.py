@@ -17,7 +17,7 @@ from esker.analyzer.source import Source, open_source
 from esker.analyzer.wording import text_of
 from esker.objects import decode, render
 from esker.objects.changes import Revision, compare_revisions
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 STEPS_MAX = 200
 """Only this many of the newest revisions are examined; a key can have millions."""

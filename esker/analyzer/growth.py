@@ -12,8 +12,7 @@ from esker.analyzer.prefixes import DEPTH_MAX, Keys, children, node_of
 from esker.analyzer.report_json import verdict_from_json, verdict_json
 from esker.analyzer.verdict import growing
 from esker.analyzer.wording import text_of
-from esker.units.durations import human_duration
-from esker.units.sizes import NO_QUOTA_BYTES, human_bytes
+from esker.units import NO_QUOTA_BYTES, human_bytes, human_duration
 
 SHARE_MIN = 0.05
 """The fraction of all growth that makes a prefix worth listing."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from esker import advice
 from esker.advice import FREE_BYTES, FULL_FRACTION, HISTORY_MAX, Severity
 from esker.analyzer.findings import Cause, FileFacts, Finding
-from esker.units.sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
+from esker.units import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
 
 
 class Fix(Enum):

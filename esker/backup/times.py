@@ -11,7 +11,7 @@ from esker.backup.moments import Moment, show_time
 from esker.client import BlockingClient, Error, Unavailable, Unimplemented, rpcs
 from esker.node.api.timeline import Sample, Timeline
 from esker.reporter import SILENT, Reporter
-from esker.units.durations import human_duration
+from esker.units import human_duration
 
 GAP_SECONDS_MIN = 15
 GAP_SHARE_OF_AGE = 0.1

@@ -20,9 +20,8 @@ from esker.advice import (
 )
 from esker.doctor.facts import Headroom, MemberFacts, headroom
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
-from esker.units.durations import human_duration
-from esker.units.quantile import quantile, since
-from esker.units.sizes import human_bytes
+from esker.quantile import quantile, since
+from esker.units import human_bytes, human_duration
 
 PREFIX_FULL_FRACTION = 0.8
 LAG_MAX = 1000

@@ -8,9 +8,8 @@ from typing import NamedTuple
 
 from esker.advice import FULL_IMMINENT_SECONDS
 from esker.node.api.status import CONNECTION_LIMIT
-from esker.units.durations import human_duration
-from esker.units.quantile import Buckets
-from esker.units.sizes import human_bytes
+from esker.quantile import Buckets
+from esker.units import human_bytes, human_duration
 
 
 class PrefixLimit(NamedTuple):

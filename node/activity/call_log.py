@@ -19,7 +19,7 @@ from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.memory import Account
 from esker.node.traffic.keys import main_operation, operations, printable
-from esker.units.durations import human_duration
+from esker.units import human_duration
 
 log = logging.getLogger("esker.calls")
 

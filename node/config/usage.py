@@ -14,7 +14,7 @@ from esker.node.config import values
 from esker.node.config.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.log_rotation import Rotation
-from esker.units.durations import human_duration
+from esker.units import human_duration
 
 _USAGE = """\
 Usage: esker [flags]            start a member

@@ -31,7 +31,7 @@ from esker.node.api.errors import CopyFailed, TooManyRequests
 from esker.node.maintenance import converter
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 log = logging.getLogger("esker.maintenance")
 

@@ -16,7 +16,7 @@ from esker.node.api.status import OK
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histogram, Histograms
 from esker.node.server.counters import ApiCounters
-from esker.units.quantile import Buckets, quantile, since
+from esker.quantile import Buckets, quantile, since
 
 STEP_SECONDS = 10
 RINGS = {"hour": (1, 360), "day": (12, 720)}

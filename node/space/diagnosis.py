@@ -20,7 +20,7 @@ from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature
 from esker.node.space.reports import SpaceReports
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 log = logging.getLogger("esker.space")
 

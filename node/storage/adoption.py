@@ -48,7 +48,7 @@ from esker.node.storage.damage import WAL_BYTES, read_note, write_note
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.wal import Wal
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 log = logging.getLogger("esker.adoption")
 

@@ -69,7 +69,7 @@ from esker.ctl.progress import TERMINAL
 from esker.node.files.restore import BUMP_MAX, SAFE_BUMP, RestoreError
 from esker.objects.quoting import quoted
 from esker.raft.net.sockets import dual_stack_socket
-from esker.units.durations import human_duration
+from esker.units import human_duration
 
 PROBE_SECONDS = 2.0
 """The default timeout of `run`, after which it tries the next member."""

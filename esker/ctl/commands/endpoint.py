@@ -28,7 +28,7 @@ from esker.node.api.messages import (
     HashKVResponse,
     StatusResponse,
 )
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 Result = TypeVar("Result")
 

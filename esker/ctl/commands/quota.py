@@ -16,7 +16,7 @@ from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
 from esker.node.api.messages import QuotaAction, QuotaRequest, QuotaResponse
 from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
-from esker.units.sizes import NO_QUOTA_BYTES, human_bytes
+from esker.units import NO_QUOTA_BYTES, human_bytes
 
 _POLL_SECONDS = 0.2
 _UNITLESS_MIN = 1000

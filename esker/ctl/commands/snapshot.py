@@ -35,7 +35,7 @@ from esker.snapshots.files import (
     summarize,
 )
 from esker.snapshots.ownership import inherit_owner
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 
 @click.group("snapshot", cls=Group)

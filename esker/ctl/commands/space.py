@@ -40,7 +40,7 @@ from esker.ctl.ui.page import page_of
 from esker.ctl.views.space import finding_lines, show_report, show_steps
 from esker.doctor.recovery import MemberState, NotReady, Recovery
 from esker.space_report import add_times, cluster_report, file_report, temporary_snapshot
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 FINDINGS_SHOWN = 3
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from esker.units.sizes import human_bytes
+from esker.units import human_bytes
 
 
 def explanation(facts: Mapping[str, str]) -> str:

@@ -4,7 +4,7 @@ const UNITS = ["B", "kB", "MB", "GB", "TB", "PB"];
 
 export const count = (number) => Number(number ?? 0).toLocaleString("en-US");
 
-// A size in decimal units, such as "25 kB" or "2.1 MB". Must agree with esker/units/sizes.py.
+// A size in decimal units, such as "25 kB" or "2.1 MB". Must agree with esker/units.py.
 export function size(bytes) {
   const whole = Math.round(Number(bytes ?? 0));
   if (whole < 10) return `${whole} B`;
