@@ -15,6 +15,30 @@ Authentication is enabled, and the passwords are `secret-of-root` and `secret-of
 at revision 16 had begun when the snapshots were taken, and was still unfinished when the members
 were killed.
 
+e7bb3e32-states has a folder for each state that a data directory can be in. In it are the
+directories n1 to n3, at PEER_PORTS and with the token `test`, and the members' IDs in `ids.json`.
+A directory such as `n3-before` is that member's from before the last recovery, when `color` was
+still `red`. The data is STATE_VALUES.
+
+    founder            a lone member, killed while only its WAL had the origin and the keys
+    founders           three members, killed likewise
+    restored-alone     from `eskerctl snapshot restore`, and never started
+    restored-three     the same, with three members
+    restored-and-run   those three after they have run
+    forced             n1 has run with --force-new-cluster; with n2-before and n3-before
+    forced-early       n1 was forced, and killed while only its WAL had the new origin
+    recovered          by a cluster spec's `survivor` and then its `restore`; with n3-before
+    restore-pending    killed while n1 downloaded a spec's `restore`: RESTORES and `recovering/`
+    lost-writes        n1 has DIVERGED, and the key `lost`, which n2 and n3 have lost
+    gave-way           a lone n1 has DIVERGED, because a larger cluster had its seat
+    damaged            n3 is an older copy, and has DAMAGED
+    repaired           n3 has been repaired, and has `*.damaged-1`
+    learner            n3 has joined as a learner, and was killed before it received a copy
+    removed            n3 was removed while it ran
+    adopted            three members that were etcd's, with `member.etcd`
+    adopting           a lone member, killed just after it committed an adoption: `adopting/`
+    restoring          `eskerctl snapshot restore` was killed: `restoring/`
+
 The expected values are those that the builds reported themselves.
 """
 
@@ -75,10 +99,18 @@ OF_E7BB3E32 = {
     "member IDs": [4096883051771722118, 12007743783098012228, 14877693199546081291],
 }
 
+STATE_VALUES = {b"color": b"green", b"empty": b"", b"shape": b"round"}
 
-def unpack(commit: str, directory: Path) -> None:
-    with tarfile.open(Path(__file__).with_name(f"{commit}.tar.xz")) as archive:
+
+def unpack(name: str, directory: Path, only: str = "") -> None:
+    """Unpack an archive, or `only` one of its top folders. Empty directories are kept."""
+    with tarfile.open(Path(__file__).with_name(f"{name}.tar.xz")) as archive:
         for entry in archive:
+            if only and Path(entry.name).parts[0] != only:
+                continue
+            path = directory / entry.name
             if content := archive.extractfile(entry):
-                (directory / entry.name).parent.mkdir(parents=True, exist_ok=True)
-                (directory / entry.name).write_bytes(content.read())
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(content.read())
+            else:
+                path.mkdir(parents=True, exist_ok=True)

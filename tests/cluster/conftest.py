@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import PATIENT, Cluster, Member
+from tests import baseline
+from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
 
 NewCluster = Callable[..., Cluster]
 
@@ -70,3 +73,20 @@ def shared(request: pytest.FixtureRequest, shared_cluster: Cluster) -> Member:
     member.expire_leases()
     member.client.delete(b"\0", b"\0")
     return member
+
+
+@pytest.fixture
+def peer_ports() -> Iterator[tuple[int, ...]]:
+    """The ports in the baseline's peer URLs. A UDP socket locks them against another test run.
+
+    Request it before `new_cluster`, so that the members have ended when the lock is released.
+    """
+    with socket.socket(type=socket.SOCK_DGRAM) as lock:
+
+        def acquire() -> bool:
+            with suppress(OSError):
+                lock.bind(("127.0.0.1", baseline.PEER_PORTS[0]))
+            return bool(lock.getsockname()[1])
+
+        wait_until("the stored peer ports are free", acquire)
+        yield baseline.PEER_PORTS

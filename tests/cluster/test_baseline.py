@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import socket
-from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -95,20 +92,7 @@ def test_the_files_of_e7bb3e32(new_cluster: NewCluster, tmp_path: Path, source: 
     check_e7bb3e32(member, is_restored=source != "data")
 
 
-@pytest.fixture
-def peer_ports() -> Iterator[tuple[int, ...]]:
-    """The ports in the stored peer URLs. A UDP socket locks them against another test run."""
-    with socket.socket(type=socket.SOCK_DGRAM) as lock:
-
-        def acquire() -> bool:
-            with suppress(OSError):
-                lock.bind(("127.0.0.1", baseline.PEER_PORTS[0]))
-            return bool(lock.getsockname()[1])
-
-        wait_until("the stored peer ports are free", acquire)
-        yield baseline.PEER_PORTS
-
-
+@pytest.mark.xdist_group("stored peer ports")
 def test_the_cluster_of_e7bb3e32(
     peer_ports: tuple[int, ...], new_cluster: NewCluster, tmp_path: Path
 ) -> None:
