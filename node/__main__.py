@@ -20,15 +20,16 @@ from esker.node.api.version import API_VERSION, VERSION
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
+from esker.node.identity.start import Memory, Restart
 from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Memory, Restart, Shutdown
+from esker.node.member.shutdown import Shutdown
 from esker.node.runtime import logs
 from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
 from esker.node.runtime.systemd import notify_ready
-from esker.raft.core.errors import Diverged, RaftError
+from esker.raft.core.errors import RaftError
 
 log = logging.getLogger("esker")
 
@@ -53,6 +54,10 @@ def main() -> None:
     if arguments[:1] in (["gateway"], ["grpc-proxy"]):
         print(f"esker: {arguments[0]} is not supported; use etcd's", file=sys.stderr)
         sys.exit(2)
+    if arguments[:1] == ["recover"]:
+        from esker.node.member.recover_command import main as recover
+
+        sys.exit(recover(arguments[1:]))
     if arguments[:1] == ["help"] or not {"--help", "-help", "-h"}.isdisjoint(arguments):
         from esker.node.config.usage import usage
 
@@ -108,11 +113,7 @@ def run(config: NodeConfig, hit: Hit) -> int:
         environment = {**os.environ, _MEMORY: msgspec.json.encode(restart.memory).decode()}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
     except _EXPECTED as error:
-        kind = (
-            ""
-            if isinstance(error, OSError | BootstrapError | Diverged)
-            else f"{type(error).__name__}: "
-        )
+        kind = "" if isinstance(error, OSError | BootstrapError) else f"{type(error).__name__}: "
         log.critical("exiting on error", extra={"error": f"{kind}{logs.reason(error)}"})
         return 1
     return 0

@@ -68,16 +68,10 @@ def etcd(seed: int) -> str:
     return f"env ESKER_SEED={seed} python -m pytest -q -n0 tests/cluster/test_random_requests.py"
 
 
-def cases(seed: int) -> str:
-    test = "tests/unit/node/membership/test_every_case.py"
-    return f"env ESKER_SEED={seed} python -m pytest -q -n0 {test}"
-
-
 KINDS: dict[str, Command] = {
     "simulation": partial(simulation, 0, 10),
     "repairs": partial(simulation, REPAIR_SEEDS, 60),
     "operator": partial(simulation, OPERATOR_SEEDS, 40),
-    "cases": cases,
     "hypothesis": hypothesis,
     "chaos": chaos,
     "fuzzer": fuzzer,

@@ -216,11 +216,15 @@ class FaultyDisk:
 
     def rename(self, source: str, target: str) -> None:
         directory, old = self._parent(source)
-        same, new = self._parent(target)
-        assert directory is same, "moves between directories are not modelled"
+        other, new = self._parent(target)
         node = directory.names[old]
         if self.count():
             raise PowerCut
+        if other is not directory:  # As with a journal, which commits both directories together.
+            other.names[new] = directory.names.pop(old)
+            directory.sync()
+            other.sync()
+            return
 
         def change(names: dict[str, _Node]) -> None:
             names.pop(old, None)

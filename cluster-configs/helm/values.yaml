@@ -7,19 +7,6 @@ imagePullSecrets: []
 # The number of members: 1, 3, 5 or 7. Change it here, not with `kubectl scale`.
 replicas: 3
 
-# After quorum is lost: the pod from which the cluster is rebuilt, such as esker-1.
-# It happens once. To repeat it with the same pod, write esker-1#2.
-survivor: ""
-
-# Takes the whole cluster back to a point in its backup, and discards all later writes.
-# It happens once. To repeat it with the same `to`, append #2.
-restore:
-  # latest, a revision, or a time such as 2026-12-26T03:12:30Z.
-  to: ""
-  # The options of `eskerctl backup restore`. A restore that needs one says so in the first pod's log.
-  generation: ""
-  oldAuth: false
-
 # Flags from docs/settings.md, without their dashes. For example, `quota-backend-bytes: 4294967296`.
 settings: {}
 

@@ -1,4 +1,4 @@
-"""Serves any point of a backup to the members of its cluster, for a restore by the cluster spec.
+"""Serves any point of a backup to the members of its cluster, for `esker recover`.
 
     GET /snapshot?to=TIME&generation=NAME&old-auth=true
 

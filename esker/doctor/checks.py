@@ -184,9 +184,9 @@ def _availability(members: Members) -> Iterator[Problem]:
             f"The cluster has lost quorum and rejects writes: {up} of {len(voters)} voting members"
             f" respond, and it needs {quorum} ({_reasons(down)}).",
             f"Start at least {quorum - up} of these members with its data, or restore the network."
-            " Membership cannot change without quorum. If they are gone for good, restart one"
-            " survivor with --force-new-cluster, or restore a backup. With esker's Helm chart or"
-            " --cluster-spec, set `survivor` there instead of that flag.",
+            " Membership cannot change without quorum. If they are gone for good, run `esker"
+            " recover` beside a survivor, or restore a backup. With etcd, restart one survivor with"
+            " --force-new-cluster.",
             _endpoints(down),
         )
         return

@@ -6,6 +6,5 @@ also accepts LMDB's format, which a member's own database has.
     download          chooses a member, and saves its snapshot
     files             checks and summarizes a file
     file_hash         the hash that a member with this data would report
-    ownership         gives what root restores to the owner of the directory
     restored_member   appends changes to a data directory that has never been started
 """

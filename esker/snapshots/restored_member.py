@@ -30,6 +30,7 @@ from esker.node.files.bootstrap import (
     open_data,
 )
 from esker.node.files.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
+from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import (
     OPENER,
     RestoreError,
@@ -39,7 +40,6 @@ from esker.node.files.restore import (
     stored_revisions,
 )
 from esker.raft.wal.replay import WalError
-from esker.snapshots.ownership import inherit_owner
 
 
 class RestoredMember:

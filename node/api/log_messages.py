@@ -7,8 +7,7 @@ from esker.node.api.messages import ApiMessage
 
 
 class MemberAttributesRequest(ApiMessage):
-    """Publishes a member's name and client URLs. `origin` has the time of the request
-    (`node.apply.members.new_origin`); the first one becomes the cluster's.
+    """Publishes a member's name and client URLs. A cluster without an origin takes `origin`.
 
     `version` is the member's protocol version.
     """

@@ -83,7 +83,7 @@ class Summary(msgspec.Struct, frozen=True):
 
 
 def context_of(marker: Snapshot) -> MarkerContext:
-    """A founder's marker has no context. Builds before 0.2.0 wrote none, or only the marks."""
+    """A marker's context is empty, a list of marks, or a MarkerContext."""
     found = _DECODE_CONTEXT(marker.context) if marker.context else ()
     return found if isinstance(found, MarkerContext) else MarkerContext(found)
 

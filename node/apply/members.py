@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import builtins
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import TypeVar
 
@@ -42,11 +42,8 @@ from esker.node.apply.schema import (
     MEMBERS,
     MEMBERS_REMOVED,
     ORIGIN,
-    RECOVERIES,
+    PAST,
     REPAIR,
-    RESTORED_AT,
-    ROOT,
-    STARTED_AT,
     UINT64_MAX,
     VERSIONS,
     id_key,
@@ -55,9 +52,6 @@ from esker.node.apply.schema import (
 from esker.raft.core.types import ConfState
 
 T = TypeVar("T")
-
-NOT_STARTED = UINT64_MAX
-"""In place of a time, as by `new_origin`, for something that has not started yet."""
 
 
 class ChangeKind(IntEnum):
@@ -92,6 +86,26 @@ class Repair(msgspec.Struct):
     clientURLs: list[str] = []
 
 
+class Past(msgspec.Struct, frozen=True):
+    """The clusters that a cluster replaces, through any number of recoveries.
+
+    `origins` has, for each, the (term, index) up to which this cluster's log continues that one's,
+    or (0, 0) if a snapshot came in between. `urls` are their peer URLs.
+    """
+
+    origins: dict[int, tuple[int, int]] = {}
+    urls: list[str] = []
+
+    def plus(self, other: Past) -> Past:
+        """Both together. Of two entries for one origin, that of `other` counts."""
+        origins = {each: end for each, end in (self.origins | other.origins).items() if each}
+        return Past(origins, sorted({*self.urls, *other.urls}))
+
+    def at(self, urls: Iterable[str]) -> Past:
+        """The past of a cluster at `urls`. At none of the old addresses, it is only a copy."""
+        return self if any(url in self.urls for url in urls) else Past()
+
+
 def encode_change(change: MemberChange) -> bytes:
     return _ENCODE(change)
 
@@ -102,10 +116,6 @@ def decode_change(context: bytes) -> MemberChange:
         return _DECODE_CHANGE(context)
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"malformed membership change: {error}") from error
-
-
-def encode_recoveries(requests: Sequence[str]) -> bytes:
-    return _ENCODE(requests)
 
 
 def new_id(peer_urls: Iterable[str], token: str, salt: str = "") -> int:
@@ -139,51 +149,23 @@ def first_members(initial_cluster: Mapping[str, Sequence[str]], token: str) -> l
     return sorted(members, key=lambda member: member.ID)
 
 
-def new_origin(now: float, jitter: Callable[[int], int]) -> int:
-    """A nonzero 63-bit number: 32 bits of Unix seconds, 10 of milliseconds, and 21 random ones.
-
-    So the later of two recoveries has the higher origin, even within one second. `now` is in
-    seconds, and `jitter(n)` returns a number below `n`.
-    """
-    seconds, milliseconds = divmod(int(now * 1000), 1000)
-    return (seconds % (1 << 32) << 31 | milliseconds << 21 | jitter(1 << 21)) or 1
-
-
-def inherited_rows(rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """The rows ANCESTOR and ROOT for a cluster that is restored from one with these CLUSTER rows.
-    Both are missing if that one has no origin.
-    """
-    present = rows.keys() & {ORIGIN, ANCESTOR, ROOT}
-    known = {key: rows[key] for key in present if member_id_of(rows[key])}
-    ancestor = known.get(ANCESTOR) or known.get(ORIGIN)
-    return {ANCESTOR: ancestor, ROOT: known.get(ROOT, ancestor)} if ancestor else {}
-
-
 def urls_of(members: Iterable[Member]) -> frozenset[str]:
     return frozenset(url for member in members for url in member.peerURLs)
 
 
-def past_at(urls: Iterable[str], former_urls: Iterable[str]) -> frozenset[str]:
-    """The former URLs that still concern a cluster at `urls`. If it runs at none of them, it is a
-    copy, or has moved away and others may have those addresses now.
+def past_of_snapshot(rows: Mapping[bytes, bytes], members: Mapping[bytes, bytes]) -> bytes:
+    """The row PAST for a cluster that is restored from these rows of CLUSTER and MEMBERS.
+
+    A file from etcd names no origin, so a hash of its member IDs stands in.
     """
-    former = frozenset(former_urls)
-    return frozenset() if former.isdisjoint(urls) else former
-
-
-def past_rows(rows: Mapping[bytes, bytes], members: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """The rows of CLUSTER that a restore keeps, given those of CLUSTER and MEMBERS in its file.
-
-    A file from etcd names no cluster, so a hash of its member IDs serves as the root.
-    """
-    if FORMER_URLS in rows and ORIGIN not in rows:  # It was recovered, and has not run since.
-        return {key: rows[key] for key in (ANCESTOR, FORMER_URLS, ROOT) if key in rows}
-    past, urls = inherited_rows(rows), urls_of(map(_DECODE_MEMBER, members.values()))
-    earlier = _DECODE_STRINGS(rows[FORMER_URLS]) if FORMER_URLS in rows else []
-    past[FORMER_URLS] = _ENCODE(sorted(urls | past_at(urls, earlier)))
-    if members:
-        past.setdefault(ROOT, id_key(new_id((key.hex() for key in members), "", "root")))
-    return past
+    earlier = _DECODE_PAST(rows[PAST]) if PAST in rows else Past()
+    if ORIGIN not in rows and PAST in rows:  # It was restored, and has not run since.
+        return rows[PAST]
+    named = [member_id_of(rows[key]) for key in (ORIGIN, ANCESTOR) if key in rows]
+    origins = named or [new_id((key.hex() for key in members), "")]
+    urls = sorted(urls_of(map(_DECODE_MEMBER, members.values())))
+    own = Past(dict.fromkeys([*origins, *earlier.origins], (0, 0)), urls)
+    return _ENCODE(earlier.at(urls).plus(own))
 
 
 class Members:
@@ -193,19 +175,9 @@ class Members:
       same settings gets the same ID as the old one, whose members may still be running.
     - `origin`: a random number that tells those two clusters apart; members with different origins
       reject each other. Otherwise an old member with a longer log could win an election, and writes
-      that the new cluster has acknowledged would be lost. It is 0 until the first member publishes
-      its name, unless the cluster was adopted. See also `new_origin`.
-    - `ancestor`: if this cluster was forced or restored, the origin of the one that it continues,
-      through any number of recoveries. It is 0 otherwise, and if the snapshot does not say.
-    - `former_urls`: the peer URLs of the cluster that this one was forced or restored from. A
-      restore at none of them is taken for a copy, and has neither these nor an ancestor.
-    - `root`: after any restore, the origin of the first cluster that had the data; see `past_rows`.
-    - `restored_at`: after any restore, the peer URLs that it listed. Each has NOT_STARTED until a
-      member publishes itself there, and from then on the origin that the cluster had at that time.
-    - `started_at`: when the member at each peer URL last published itself, as by `new_origin`, or
-      NOT_STARTED if it has been moved there since. An older build records nothing. With the
-      previous two, it reveals a recovery on members that joined after the snapshot.
-    - `recoveries`: the requests of the cluster spec that have led to this cluster.
+      that the new cluster has acknowledged would be lost. It is drawn at the cluster's birth. A
+      cluster that e7bb3e32 has begun gets it from the first publication instead.
+    - `past`: the clusters that this one replaces.
     - `adopted`: the (term, index) at which it took over from etcd, or None.
     - `conf_state`: Raft's configuration, which lists exactly the current members.
 
@@ -220,12 +192,7 @@ class Members:
         self._repairs: dict[int, Repair] = {}
         self.cluster_id = 0
         self.origin = 0
-        self.ancestor = 0
-        self.former_urls: builtins.list[str] = []
-        self.root = 0
-        self.restored_at: dict[str, int] = {}
-        self.started_at: dict[str, int] = {}
-        self.recoveries: builtins.list[str] = []
+        self.past = Past()
         self.adopted: tuple[int, int] | None = None
         self.conf_state = ConfState()
         self._observers: list[Callable[[], None]] = []
@@ -248,12 +215,9 @@ class Members:
         }
         self.cluster_id = self._read(CLUSTER_ID, member_id_of, 0)
         self.origin = self._read(ORIGIN, member_id_of, 0)
-        self.ancestor = self._read(ANCESTOR, member_id_of, 0)
-        self.former_urls = self._read(FORMER_URLS, _DECODE_STRINGS, [])
-        self.root = self._read(ROOT, member_id_of, 0)
-        self.restored_at = self._read(RESTORED_AT, _DECODE_TIMES, {})
-        self.started_at = self._read(STARTED_AT, _DECODE_TIMES, {})
-        self.recoveries = self._read(RECOVERIES, _DECODE_STRINGS, [])
+        ancestor = {self._read(ANCESTOR, member_id_of, 0): (0, 0)}
+        former = Past().plus(Past(ancestor, self._read(FORMER_URLS, _DECODE_STRINGS, [])))
+        self.past = self._read(PAST, _DECODE_PAST, former if former.urls else Past())
         self.adopted = self._read(ADOPTED, _DECODE_ENTRY_ID, None)
         self._versions = self._read(VERSIONS, _DECODE_VERSIONS, {})
         repairs = {
@@ -268,10 +232,8 @@ class Members:
         """Write a new cluster's initial configuration, identically on every initial member."""
         first = sorted(members, key=lambda member: member.ID)
         self._begin(new_cluster_id(first, source), first)
-        if (self.ancestor or self.former_urls) and not past_at(urls_of(first), self.former_urls):
-            self._put_past(0, ())  # It was restored elsewhere, so it is a copy.
         if source:
-            self._put_restore(urls_of(first), NOT_STARTED)
+            self._put_past(self.past.at(urls_of(first)))
 
     def adopt(
         self,
@@ -284,17 +246,15 @@ class Members:
         """Continue an etcd cluster whose log ends at `last`. `members` are sorted by ID.
 
         They lose their names, because a name says that an esker process has used the member's ID.
-        The origin cannot wait for the log: without it, this data would pass for that of any cluster
-        with the same flags, and etcd's term and index could win an election there.
         """
         self._begin(cluster_id, [msgspec.structs.replace(each, name="") for each in members])
         self._removed, self.adopted = set(removed), last
         for number in sorted(removed):
             self._backend.put(MEMBERS_REMOVED, id_key(number), b"")
         self._backend.put(CLUSTER, ADOPTED, _ENCODE(last))
-        self._put_origin(origin)
+        self.put_origin(origin)
 
-    def _put_origin(self, origin: int) -> None:
+    def put_origin(self, origin: int) -> None:
         self.origin = origin
         self._backend.put(CLUSTER, ORIGIN, id_key(origin))
 
@@ -312,26 +272,17 @@ class Members:
             )
         )
 
-    def keep_only(self, number: int, urls: Collection[str]) -> None:
-        """Recover from quorum loss: remove every member but `number`, and reset the origin.
-
-        `urls` is where it runs. Anywhere but at its listed address, it is a copy without a past.
-        """
-        is_in_place = any(url in urls for url in self._members[number].peerURLs)
-        former = urls_of(self.list() if is_in_place else ())
-        self._put_past(self.ancestor or self.origin, former | past_at(former, self.former_urls))
+    def keep_only(self, own: Member, past: Past, seats: Sequence[Member]) -> None:
+        """Make `own` the only voter. Each of `seats` becomes a learner that waits for a repair."""
+        self._put_past(past)
         for member in self.list():
-            if number != member.ID:
+            if own.ID != member.ID:
                 self._remove(member.ID)
-        self._write(msgspec.structs.replace(self._members[number], isLearner=False))
-        self.put_conf_state(ConfState(voters=(number,)))
-        self.origin = 0
-        self._backend.delete(CLUSTER, ORIGIN)
-
-    def put_recoveries(self, requests: Sequence[str]) -> None:
-        """Call it in the commit that forces the cluster, so that every snapshot has the row."""
-        self.recoveries = list(requests)
-        self._backend.put(CLUSTER, RECOVERIES, encode_recoveries(requests))
+        self._write(msgspec.structs.replace(own, isLearner=False))
+        for seat in seats:
+            self._write(Member(seat.ID, peerURLs=seat.peerURLs, isLearner=True))
+            self._put_repair(seat.ID, Repair(0, not seat.isLearner, seat.name, seat.clientURLs))
+        self.put_conf_state(ConfState((own.ID,), tuple(sorted(seat.ID for seat in seats))))
 
     def get(self, number: int) -> Member | None:
         return self._members.get(number)
@@ -367,10 +318,6 @@ class Members:
     def is_voter(self, number: int) -> bool:
         member = self._members.get(number)
         return member is not None and not member.isLearner
-
-    def has_moved(self, member: Member) -> bool:
-        """Whether `member` has been given a peer URL since it last published itself."""
-        return any(self.started_at.get(url) == NOT_STARTED for url in member.peerURLs)
 
     def repair_of(self, number: int) -> Repair:
         return self._repairs.get(number) or Repair()
@@ -411,8 +358,7 @@ class Members:
                 was_voter = before.was_voter or self.is_voter(old)
                 repair = Repair(before.count + 1, was_voter, known.name, known.clientURLs)
                 self._remove(old)
-                self._repairs[member.ID] = repair
-                self._backend.put(CLUSTER, REPAIR + id_key(member.ID), _ENCODE(repair))
+                self._put_repair(member.ID, repair)
             self._write(member)
         elif change.kind == ChangeKind.REMOVE:
             self._remove(member.ID)
@@ -427,7 +373,6 @@ class Members:
         current = self._require(request.ID)
         self._check_urls(request.ID, request.peerURLs)
         self._write(msgspec.structs.replace(current, peerURLs=request.peerURLs))
-        self._put_start(set(request.peerURLs) - set(current.peerURLs), NOT_STARTED)
         self._changed()
         return MembersResponse(listed(self))
 
@@ -440,11 +385,8 @@ class Members:
         versions = {number: known for number, known in self._versions.items() if self.get(number)}
         self._versions = versions | {request.ID: request.version}
         self._backend.put(CLUSTER, VERSIONS, _ENCODE(self._versions))
-        self._put_start(current.peerURLs, request.origin)
         if request.origin and not self.origin:
-            self._put_origin(request.origin)
-        if first := [url for url in current.peerURLs if self.restored_at.get(url) == NOT_STARTED]:
-            self._put_restore(first, self.origin)
+            self.put_origin(request.origin)
         self._changed()
         return MembersResponse(listed(self))
 
@@ -485,19 +427,13 @@ class Members:
         row = self._backend.get(CLUSTER, key)
         return default if row is None else decode(row)
 
-    def _put_start(self, urls: Iterable[str], time: int) -> None:
-        times = self.started_at | dict.fromkeys(urls, time)
-        self.started_at = {url: times[url] for url in sorted(times.keys() & urls_of(self.list()))}
-        self._backend.put(CLUSTER, STARTED_AT, _ENCODE(self.started_at))
+    def _put_past(self, past: Past) -> None:
+        self.past = past
+        self._backend.put(CLUSTER, PAST, _ENCODE(past))
 
-    def _put_restore(self, urls: Iterable[str], time: int) -> None:
-        self.restored_at = self.restored_at | dict.fromkeys(sorted(urls), time)
-        self._backend.put(CLUSTER, RESTORED_AT, _ENCODE(self.restored_at))
-
-    def _put_past(self, ancestor: int, former_urls: Iterable[str]) -> None:
-        self.ancestor, self.former_urls = ancestor, sorted(former_urls)
-        self._backend.put(CLUSTER, ANCESTOR, id_key(ancestor))
-        self._backend.put(CLUSTER, FORMER_URLS, _ENCODE(self.former_urls))
+    def _put_repair(self, number: int, repair: Repair) -> None:
+        self._repairs[number] = repair
+        self._backend.put(CLUSTER, REPAIR + id_key(number), _ENCODE(repair))
 
     def _write(self, member: Member) -> None:
         self._members[member.ID] = member
@@ -529,7 +465,7 @@ _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_MEMBER = msgspec.msgpack.Decoder(Member).decode
 _DECODE_STRINGS = msgspec.msgpack.Decoder(list[str]).decode
 _DECODE_ENTRY_ID = msgspec.msgpack.Decoder(tuple[int, int]).decode
-_DECODE_TIMES = msgspec.msgpack.Decoder(dict[str, int]).decode
+_DECODE_PAST = msgspec.msgpack.Decoder(Past).decode
 _DECODE_VERSIONS = msgspec.msgpack.Decoder(dict[int, int]).decode
 _DECODE_REPAIR = msgspec.msgpack.Decoder(Repair).decode
 _DECODE_CHANGE = msgspec.msgpack.Decoder(MemberChange).decode

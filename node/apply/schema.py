@@ -9,12 +9,9 @@ This lists every row that apply writes. The backend itself adds the applied inde
     members_removed   member ID               empty; kept forever, since IDs are never reused
     cluster           clusterID               the cluster ID
     cluster           origin                  this cluster's random number; see members.py
-    cluster           ancestor                the origin of the cluster that it was recovered from
-    cluster           formerURLs              that cluster's peer URLs
-    cluster           root                    the origin of the first cluster that had its data
-    cluster           restoredAt              when it was restored, by the peer URLs of the restore
-    cluster           recoveries              the cluster spec's requests that it has carried out
-    cluster           startedAt               when a member last published itself, by peer URL
+    cluster           past                    Past: the clusters that this one replaces
+    cluster           ancestor, formerURLs    the same as e7bb3e32 wrote it: one origin, and URLs
+    cluster           root, restoredAt, ...   others that e7bb3e32 wrote; ignored
     cluster           adopted                 the last entry of the etcd log that it continues
     cluster           versions                the published protocol versions, by member ID
     cluster           lineage                 the marks of the latest terms; see lineage.py
@@ -69,10 +66,7 @@ REPAIR = b"repair/"
 ORIGIN = b"origin"
 ANCESTOR = b"ancestor"
 FORMER_URLS = b"formerURLs"
-ROOT = b"root"
-RESTORED_AT = b"restoredAt"
-RECOVERIES = b"recoveries"
-STARTED_AT = b"startedAt"
+PAST = b"past"
 ADOPTED = b"adopted"
 VERSIONS = b"versions"
 LINEAGE = b"lineage"

@@ -19,6 +19,7 @@ from esker.units import human_duration
 _USAGE = """\
 Usage: esker [flags]            start a member
        esker local [flags]      start a three-member cluster on this machine
+       esker recover [flags]    rebuild a cluster from this member, or from a snapshot
        esker --version
 
 Flags are shown with their defaults. Each has an environment variable: ETCD_DATA_DIR for --data-dir.

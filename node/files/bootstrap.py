@@ -18,8 +18,8 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
 
 import msgpack
 
@@ -30,8 +30,8 @@ from esker.node.apply.lineage import Lineage, digest_of
 from esker.node.apply.members import Members, first_members
 from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
-from esker.node.files.force_new_cluster import force_new_cluster
 from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.failpoint import Hit, ignore
 from esker.raft.core.types import ConfState, HardState, Position, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.replay import WalState
@@ -44,10 +44,10 @@ FIRST_INDEX = 1
 FIRST_TERM = 1
 BUILDING = "restoring"
 """The subdirectory of the data directory in which a restore builds the member."""
-STAGING, RESTORES = "recovering", "RESTORES"
-"""The entries of the data directory that `node.storage.recovery` describes."""
-LEFT_BY_RESTORES = frozenset({BUILDING, STAGING, RESTORES, f"{RESTORES}.new"})
-"""A data directory that has nothing else still counts as empty."""
+STAGING = "recovering"
+"""The one in which `esker recover` does."""
+LEFT_BY_RESTORES = frozenset({BUILDING, STAGING, "RESTORES"})
+"""A data directory that has nothing else still counts as empty. e7bb3e32 leaves the last."""
 CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
 
 
@@ -64,11 +64,10 @@ class DataLost(BootstrapError):
 class MemberIdentity(NamedTuple):
     """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
-    `peers` and `origin` are used only when joining a running cluster. They are the discovered
-    members, as (ID, peer URLs), and their origin, and count until the first snapshot arrives.
+    `peers` are the members, as (ID, peer URLs), of the running cluster that this one has joined.
+    They count until the first snapshot arrives. `origin` counts until a snapshot marker has one.
     `source` is the digest of the snapshot that the cluster was restored from, if any. `floor` is
     how far the peers had come when this directory was created (`raft.core.config.Config.floor`).
-    `recoveries` are the requests of the cluster spec that the cluster had carried out by then.
     """
 
     member_id: int
@@ -78,7 +77,6 @@ class MemberIdentity(NamedTuple):
     source: str = ""
     floor: Position = Position()
     origin: int = 0
-    recoveries: Sequence[str] = ()
 
     @property
     def is_restored(self) -> bool:
@@ -94,7 +92,6 @@ class MemberIdentity(NamedTuple):
         try:
             stored = {**cls._field_defaults, **msgpack.unpackb(data)}
             stored["floor"] = Position(*stored["floor"])
-            stored["recoveries"] = tuple(stored["recoveries"])
             return cls(*(stored[name] for name in cls._fields))
         except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
             raise BootstrapError(f"cannot read the WAL's metadata: {error}") from error
@@ -145,7 +142,7 @@ class Directories(NamedTuple):
         return os.path.join(self.member, "DAMAGED")
 
     @property
-    def divergence_marker(self) -> str:
+    def seal(self) -> str:
         return os.path.join(self.member, "DIVERGED")
 
     @classmethod
@@ -162,6 +159,14 @@ class Directories(NamedTuple):
         )
 
 
+class WalFiles(Protocol):
+    """Creates and opens logs, as the class `Wal` does."""
+
+    def create(self, disk: Disk, path: str, metadata: bytes, *, hit: Hit) -> Wal: ...
+
+    def open(self, disk: Disk, path: str, *, hit: Hit) -> tuple[Wal, WalState]: ...
+
+
 class Opener(NamedTuple):
     """How to open the WAL, the database and the snapshots. The simulation substitutes its own.
 
@@ -172,9 +177,9 @@ class Opener(NamedTuple):
 
     disk: Disk
     backend: Callable[[str], LmdbBackend]
-    wal: Any
+    wal: WalFiles
     faults: Callable[[str, Snapshot], list[str]]
-    hit: Callable[[str], None] = lambda name: None
+    hit: Hit = ignore
     observe_snapshot: Callable[[float, float], None] = lambda synced, whole: None
     make_room: Callable[[int], None] = lambda size: None
     uses_thread: bool = False
@@ -202,14 +207,15 @@ async def open_data(
     joining: MemberIdentity | None,
     source: str = "",
     floor: Position = Position(),
+    origin: int = 0,
 ) -> Opened:
     """Open this member's data directory, creating it if needed.
 
     Raises BootstrapError, CorruptWal or OSError, without losing any data.
 
     `joining` is this member's identity in a running cluster. `source` is the digest of the snapshot
-    that a new cluster is restored from. For `floor`, see `MemberIdentity`. All three are ignored if
-    a WAL exists.
+    that a new cluster is restored from. For `floor`, see `MemberIdentity`. `origin` is a founder's.
+    All are ignored if a WAL exists.
 
     The caller must hold `lock_member` if another process might use the directory.
     """
@@ -218,7 +224,7 @@ async def open_data(
         return await reopen_data(config, opener)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    return _create(config, opener, directories, joining, source=source, floor=floor)
+    return _create(config, opener, directories, joining, source=source, floor=floor, origin=origin)
 
 
 def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
@@ -269,6 +275,7 @@ def _create(
     *,
     source: str,
     floor: Position,
+    origin: int,
 ) -> Opened:
     disk = opener.disk
     backend = _open_unused(opener, directories)
@@ -277,7 +284,7 @@ def _create(
         wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
         state = WalState(identity.pack(), HardState(), Snapshot(), [])
     else:
-        identity, first = _write_initial_state(config, backend, source)
+        identity, first = _write_initial_state(config, backend, source, origin)
         identity = identity._replace(floor=floor)
         # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
         backend.close()
@@ -291,7 +298,7 @@ def _create(
 
 
 def _write_initial_state(
-    config: NodeConfig, backend: LmdbBackend, source: str
+    config: NodeConfig, backend: LmdbBackend, source: str, origin: int
 ) -> tuple[MemberIdentity, WalState]:
     """Write a new cluster's initial state. It becomes durable when the backend is closed."""
     token = config.initial_cluster_token
@@ -300,27 +307,24 @@ def _write_initial_state(
     first = first_members(config.initial_cluster, token)
     if not members.list():
         members.bootstrap(first, source)
-        backend.end_entries(FIRST_INDEX, FIRST_TERM)
     elif members.list() != first:
         raise BootstrapError(
             f"{config.data_dir} is left over from an interrupted start with a different"
             " --initial-cluster; empty the data directory and start again"
         )
+    if origin:
+        members.put_origin(origin)
+    backend.end_entries(FIRST_INDEX, FIRST_TERM)
     own = sorted(config.initial_cluster[config.name])
     member_id = next(member.ID for member in first if member.peerURLs == own)
-    identity = MemberIdentity(
-        member_id, members.cluster_id, token, [], source, recoveries=tuple(members.recoveries)
-    )
+    identity = MemberIdentity(member_id, members.cluster_id, token, [], source, origin=origin)
     conf_state = ConfState(voters=tuple(member.ID for member in first))
     snapshot = Snapshot(FIRST_INDEX, FIRST_TERM, conf_state)
     return identity, WalState(identity.pack(), HardState(FIRST_TERM, 0, FIRST_INDEX), snapshot, [])
 
 
-async def reopen_data(config: NodeConfig, opener: Opener, requests: Sequence[str] = ()) -> Opened:
-    """Like `open_data`, but raises FileNotFoundError if there is no WAL.
-
-    `requests` are those of the cluster spec, if it is the reason for `config.force_new_cluster`.
-    """
+async def reopen_data(config: NodeConfig, opener: Opener) -> Opened:
+    """Like `open_data`, but raises FileNotFoundError if there is no WAL."""
     directories = Directories.of(config)
     wal, state = opener.wal.open(opener.disk, directories.wal, hit=opener.hit)
     with contextlib.ExitStack() as on_error:
@@ -350,26 +354,6 @@ async def reopen_data(config: NodeConfig, opener: Opener, requests: Sequence[str
             state = state._replace(hard_state=hard_state, snapshot=snapshot)
         check_log_covers(state, backend.applied(), directories)
         _check_same_history(state, backend, directories)
-        if config.force_new_cluster:
-            if members.get(identity.member_id) is None:
-                raise BootstrapError(
-                    f"--force-new-cluster: {config.data_dir} belongs to member"
-                    f" {identity.member_id:x}, which was removed from its cluster or has no copy of"
-                    " its data yet. Use the flag on another member, or restore a backup. If it has"
-                    " just left etcd, member/snap/db/README says how to get those files back"
-                )
-            state = force_new_cluster(
-                wal,
-                state,
-                backend,
-                members,
-                own=identity.member_id,
-                urls=config.own_peer_urls,
-                requests=requests,
-            )
-            # `close` commits and syncs the changed rows.
-            backend.close()
-            backend = opener.backend(directories.backend)
         on_error.pop_all()
     return Opened(identity, wal, state, backend, snapshotter)
 

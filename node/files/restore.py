@@ -3,7 +3,8 @@ recovery or migration.
 
 Keys, history, leases and prefix quotas are kept. The old cluster's members, alarms and log index
 are dropped, and the normal bootstrap code then creates the member. All members restored from the
-same file, with the same --initial-cluster and token, therefore start from the same state.
+same file, with the same --initial-cluster and token, therefore start from the same state. They get
+their origin when they first meet (`node.identity`).
 
 The member is built in a temporary subdirectory and renamed into place when it is complete.
 """
@@ -16,7 +17,7 @@ import hashlib
 import os
 import shutil
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import lmdb
@@ -36,7 +37,7 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.apply.members import encode_recoveries, past_rows
+from esker.node.apply.members import past_of_snapshot
 from esker.node.apply.schema import (
     ALARM,
     CLUSTER,
@@ -45,7 +46,7 @@ from esker.node.apply.schema import (
     FIRST,
     MEMBERS,
     MEMBERS_REMOVED,
-    RECOVERIES,
+    PAST,
     TABLES,
 )
 from esker.node.config.load import ConfigError, load
@@ -97,14 +98,13 @@ def restore_snapshot(
     bump_revision: int = 0,
     seen_revision: int = 0,
     clock_revision: int = 0,
-    requests: Sequence[str] = (),
     advance: Advance = lambda done, left: None,
 ) -> int:
     """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
     starts that far above the snapshot's revision and `seen_revision`, or at `clock_revision` if
-    that is above both, and all older ones are compacted. For `requests`, see `Members.recoveries`.
+    that is above both, and all older ones are compacted.
     `advance` reports progress while an etcd file is converted. Returns the member's revision. On
     RestoreError or OSError, `data_dir` is unchanged.
     """
@@ -135,9 +135,6 @@ def restore_snapshot(
                 used = max(revision, seen_revision)
                 revision = clock_revision if clock_revision > used else used + bump_revision
                 _bump_revision(tables, revision)
-            if requests:
-                with tables.transaction() as writes:
-                    writes.write(CLUSTER, {RECOVERIES: encode_recoveries(requests)})
         asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
@@ -218,7 +215,7 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
         for name, rows in old.items():
             writes.write(name, dict.fromkeys(rows))
         writes.write(META, dict.fromkeys((CONSISTENT_INDEX, CONF_STATE)))
-        writes.write(CLUSTER, past_rows(old[CLUSTER], old[MEMBERS]))
+        writes.write(CLUSTER, {PAST: past_of_snapshot(old[CLUSTER], old[MEMBERS])})
 
 
 def _bump_revision(tables: Tables, revision: int) -> None:

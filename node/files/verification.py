@@ -101,7 +101,7 @@ def verify_member(directories: Directories) -> list[Verdict]:
         verdicts = [database.verdict, Verdict("WAL", True, detail)]
         if database.verdict.intact:
             verdicts.append(_check_fit(database, state, identity, directories))
-        for path in filter(disk.exists, (directories.damage_marker, directories.divergence_marker)):
+        for path in filter(disk.exists, (directories.damage_marker, directories.seal)):
             finding = disk.read(path).decode(errors="replace").strip()
             verdicts.append(Verdict("history", False, f"{path} says: {finding}"))
         return verdicts

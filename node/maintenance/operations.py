@@ -17,7 +17,7 @@ from esker.mvcc.hash_kv import HashKV
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import View
 from esker.node.api import errors
-from esker.node.apply.schema import CLUSTER, STARTED_AT, TABLES, VERSIONS
+from esker.node.apply.schema import CLUSTER, TABLES, VERSIONS
 from esker.node.maintenance.snapshots import Snapshots
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_callback, wait_for_result
@@ -27,7 +27,7 @@ log = logging.getLogger("esker.maintenance")
 HASHES_MAX = 2
 """Maximum concurrent hashes; further requests wait. Each needs one of LMDB's few reader slots."""
 _HASH_ROWS = 1000
-_OWN_ROWS = {META: (b"consistentIndex", b"confState"), CLUSTER: (STARTED_AT, VERSIONS)}
+_OWN_ROWS = {META: (b"consistentIndex", b"confState"), CLUSTER: (b"startedAt", VERSIONS)}
 """Rows that record this member's position in the log, or that it may have missed under an older
 build. They can differ between members with equal data, so the whole-database hash skips them.
 """

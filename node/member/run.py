@@ -12,17 +12,16 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from math import inf
-from typing import Any
+from typing import Protocol
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.api.version import VERSION
+from esker.node.identity.survey import Lookout
 from esker.node.maintenance.corruption_check import CorruptMember
-from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
 from esker.node.member.waiting import Waiting
-from esker.node.membership.lookout import Lookout
 from esker.node.membership.scaling import Scaling
 from esker.node.net.tls import Tls
 from esker.node.runtime.build import build_name
@@ -41,6 +40,18 @@ _LEADER_ADVICE = (
 )
 
 
+class Port(Protocol):
+    """Accepts clients; see `ClientPort`."""
+
+    async def start(
+        self, urls: Sequence[str], tls: Tls | None, /, *, metrics_only: bool = False
+    ) -> object: ...
+
+    def sweep(self) -> None: ...
+
+    async def stop(self, grace: float = 5.0, /) -> None: ...
+
+
 class RunningMember:
     """A cluster member. `run` returns after `shutdown.stop()`, and raises after
     `shutdown.fail(error)`.
@@ -51,7 +62,7 @@ class RunningMember:
         parts: Parts,
         *,
         wal: WalThread,
-        port: ClientPort,
+        port: Port,
         waiting: Waiting,
         lookout: Lookout,
         scaling: Scaling | None,
@@ -59,7 +70,7 @@ class RunningMember:
         shutdown: Shutdown,
         step_down: StepDown,
         publish: Callable[[Callable[[], None]], Awaitable[None]],
-        tasks: Sequence[Callable[[], Coroutine[Any, Any, None]]],
+        tasks: Sequence[Callable[[], Coroutine[None, None, None]]],
     ) -> None:
         """`port` accepts clients, using `tls`. For `publish(published)`, see
         `node.membership.publish`. `tasks` run beside those of the features.
@@ -123,7 +134,7 @@ class RunningMember:
         await wait_until_true(may_stop, inf)
         leaving.cancel()
 
-    def _work(self, serving: Callable[[], None]) -> Sequence[Coroutine[Any, Any, None]]:
+    def _work(self, serving: Callable[[], None]) -> Sequence[Coroutine[None, None, None]]:
         return (
             *(feature.run() for feature in self.parts.features),
             *(task() for task in self._tasks),

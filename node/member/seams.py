@@ -1,37 +1,90 @@
 """A member's access to the disk, the network and randomness, bundled in one value.
 
 The defaults are the real ones. The simulation substitutes its own, and so runs the same member code
-without a disk or a network.
+without a disk or a network. Only `build` and `lifecycle` see the bundle.
 """
 
 from __future__ import annotations
 
+import asyncio
 import random
-import time
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Coroutine, Sequence
+from typing import NamedTuple, Protocol
 
-from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from esker.mvcc.lmdb.excerpt import Excerpt
+from esker.mvcc.lmdb.writer import CommitStats
 from esker.mvcc.watch.watcher import Limits
-from esker.node.config.peer_urls import same_addresses
 from esker.node.config.settings import NodeConfig
-from esker.node.files.bootstrap import check_snapshot_file
+from esker.node.files.bootstrap import Opened, WalFiles, check_snapshot_file
+from esker.node.identity.directory import ReadExcerpt
+from esker.node.identity.spec import ReadSpec, read_spec
+from esker.node.identity.survey import PeerPorts
 from esker.node.maintenance.revision_times import RevisionTimes
 from esker.node.member.client_port import new_client_port
 from esker.node.member.parts import Parts
+from esker.node.member.run import Port
 from esker.node.member.waiting import OpenPort, open_waiting_port
-from esker.node.membership.survey import SameAddresses
+from esker.node.runtime.failpoint import Hit
 from esker.node.runtime.interpreter import settle
-from esker.node.storage.file_guard import fingerprint, guard_files, identify_folders
+from esker.node.storage.adoption import Adoption, EtcdFiles
+from esker.node.storage.damage import salvage_advice
+from esker.node.storage.file_guard import fingerprint, guard_files
 from esker.node.storage.peer_snapshot import copy_state
 from esker.raft.core.types import Snapshot
 from esker.raft.net.discovery import Discovery
+from esker.raft.net.handshake import PeerIdentity
+from esker.raft.net.sockets import Sockets
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import SnapshotSource
 from esker.raft.wal.disk import Disk, OsDisk
 from esker.raft.wal.thread import WalThread
 from esker.raft.wal.wal import Wal
+
+Task = Coroutine[None, None, None]
+Fail = Callable[[Exception], None]
+
+
+class OpenBackend(Protocol):
+    def __call__(
+        self,
+        path: str,
+        /,
+        *,
+        tables: Sequence[str],
+        map_size: int,
+        post: Callable[[Callable[[], None]], object],
+        clock: Callable[[], float],
+        limits: BatchLimits,
+        on_commit: Callable[[CommitStats], None],
+        on_fatal: Fail,
+        hit: Hit,
+    ) -> LmdbBackend: ...
+
+
+class NewWalThread(Protocol):
+    def __call__(
+        self,
+        wal: Wal,
+        loop: asyncio.AbstractEventLoop,
+        /,
+        *,
+        failed: Fail,
+        observe: Callable[[float], None],
+        observe_write: Callable[[float], None],
+    ) -> WalThread: ...
+
+
+class NewTransport(Protocol):
+    def __call__(
+        self,
+        identity: PeerIdentity,
+        listen_urls: Sequence[str],
+        sockets: Sockets,
+        /,
+        *,
+        observe: Callable[[int, float], None],
+    ) -> TcpTransport: ...
 
 
 class Seams(NamedTuple):
@@ -46,24 +99,24 @@ class Seams(NamedTuple):
     - `settle`: called once, after the member is built.
     """
 
-    hit: Callable[[str], None]
+    hit: Hit
     disk: Disk = OsDisk()
     jitter: Callable[[int], int] = random.SystemRandom().randrange
-    wall_clock: Callable[[], float] = time.time
-    backend: Callable[..., Any] = LmdbBackend
-    excerpt: Callable[..., Any] = Excerpt
-    wal_thread: Callable[..., Any] = WalThread
-    transport: Callable[..., Any] = TcpTransport
-    wal: Any = Wal
-    copy_state: Callable[[Any], SnapshotSource] = copy_state
+    backend: OpenBackend = LmdbBackend
+    excerpt: ReadExcerpt = Excerpt
+    wal: WalFiles = Wal
+    wal_thread: NewWalThread = WalThread
+    transport: NewTransport = TcpTransport
+    discovery: Callable[[Sockets], PeerPorts] = Discovery
+    copy_state: Callable[[LmdbBackend], SnapshotSource] = copy_state
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
-    discovery: Callable[..., Any] = Discovery
-    same_addresses: SameAddresses = same_addresses
-    guard_files: Callable[..., Any] = guard_files
+    read_spec: ReadSpec = read_spec
+    adoption: Callable[[NodeConfig, Disk, Hit], EtcdFiles] = Adoption
+    salvage_advice: Callable[[NodeConfig], str] = salvage_advice
+    guard_files: Callable[[NodeConfig, Opened, Fail], Task] = guard_files
     fingerprint: Callable[[NodeConfig], object] = fingerprint
-    identify_folders: Callable[[NodeConfig], object] = identify_folders
-    record_times: Callable[[RevisionTimes], Any] = RevisionTimes.run
-    port: Callable[[Parts], Any] = new_client_port
+    record_times: Callable[[RevisionTimes], Task] = RevisionTimes.run
+    port: Callable[[Parts], Port] = new_client_port
     waiting_port: OpenPort = open_waiting_port
     settle: Callable[[], None] = settle
     watch_limits: Limits | None = None

@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from enum import StrEnum
-
-import msgspec
 
 from esker.mvcc.errors import BackendFailed
 from esker.node.files.bootstrap import BootstrapError
+from esker.node.identity.start import Restart
 from esker.node.maintenance.corruption_check import CorruptMember
-from esker.node.membership.peers import Description
 from esker.node.runtime import logs
 from esker.node.storage.damage import damage_in
 from esker.raft.core.errors import Diverged
@@ -25,38 +22,6 @@ log = logging.getLogger("esker.member")
 
 _EXTERNAL_ERRORS = (OSError, WalError, BackendFailed, BootstrapError, CorruptMember, Diverged)
 """Disk, network and data errors. They are logged without a traceback, which would not help."""
-
-
-class SeenFiles(StrEnum):
-    """Whether a process has seen a member's files in its data directory."""
-
-    NEVER = "never"
-    PRESENT = "present"
-    """They were there at its last look, so a missing directory may be about to return."""
-    LOST = "lost"
-    """They were deleted or damaged. Peers may replace them, but a new cluster must not."""
-
-
-class Memory(msgspec.Struct, frozen=True):
-    """What a member takes along when it restarts itself.
-
-    `suspicion` is damage that the next start may not find. `former` describes its cluster, so that
-    it does not found another if its files are gone. `fence` is that of its cluster spec, which the
-    next start may be unable to read. `files` tells a restart from a first start.
-    """
-
-    suspicion: str = ""
-    former: Description | None = None
-    fence: dict[str, str] | None = None
-    files: SeenFiles = SeenFiles.NEVER
-
-
-class Restart(Exception):
-    """The member must start again."""
-
-    def __init__(self, reason: str, memory: Memory | None = None) -> None:
-        super().__init__(reason)
-        self.memory = memory or Memory()
 
 
 class Shutdown:

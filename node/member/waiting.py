@@ -57,7 +57,7 @@ class Waiting:
         Raises OSError if a client URL is in use.
         """
         now = self._now()
-        if self._since is None or state != self._state:
+        if self._since is None or state != self._state or not advice:
             self._state, self._advice_at = state, now + ADVICE_SECONDS
         if self._since is None:
             self._since = now

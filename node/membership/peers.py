@@ -12,181 +12,15 @@ conflicts with a quorum stops.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
-from typing import Annotated
+from contextlib import suppress
 
-import msgspec
-
-from esker.node.api.errors import ApplyError
 from esker.node.api.messages import Member
-from esker.node.apply.lineage import Lineage, Summary, conflict
-from esker.node.apply.members import NOT_STARTED, Members, listed, past_at, urls_of
-from esker.node.config.peer_urls import check_peer_urls
+from esker.node.apply.lineage import Lineage, conflict
+from esker.node.apply.members import Members
 from esker.node.files.bootstrap import MemberIdentity
-from esker.node.files.etcd_files.directory import EtcdProgress
-from esker.node.replication.replica import Replica
+from esker.node.identity.facts import Description, describe, read_description
 from esker.raft.core.errors import Diverged
-from esker.raft.core.types import NONE, Position
-from esker.raft.net.handshake import ETCD_GREETING
-
-RUNS_ETCD = EtcdProgress(*[2**63 - 1] * 5)
-"""A running etcd does not say how far it has come, so it may be ahead of anyone."""
-
-
-class Description(msgspec.Struct):
-    """What a process says about itself and its cluster. A field that it does not know is zero.
-
-    - `members`: the member list as of log entry `index`. Empty unless it runs Raft and has a state.
-    - `cluster`, `origin`: the cluster's ID and random identifier (`node.apply.members.Members`).
-    - `repaired`: the IDs that repairs have added.
-    - `member`, `process`: its member ID, and a random number that identifies the process.
-    - `token`, `source`: see `MemberIdentity`.
-    - `position`: its Raft term and last entry, or its floor where that is further.
-    - `is_damaged`: it has, or may soon have, files that it cannot vouch for.
-    - `founds`: if its directory is empty, the ID of the cluster that its flags describe.
-    - `new_id`, `replaces`: it asks the leader to replace one member ID with the other, or to add
-      the first if the second is 0.
-    - `to`: in a probe, the member whose peer URL the sender has dialed.
-    - `etcd`: its directory still has etcd's files, which have come this far.
-    - `recoveries`: the requests of the cluster spec that its cluster has carried out.
-    - `replaced`: the origins of the clusters that those recoveries have replaced.
-    - `fence`: what the spec's fence said when its cluster was recovered or founded.
-    - `withdrawn`: the requests for a restore that must no longer be carried out.
-    - `has_diverged`: its log conflicts with its cluster's, so it would stay down but for a request.
-    - `awaits`: the request for which it has stopped.
-    - `unlisted`: the IDs of the members that its cluster spec does not list.
-    - `former_urls` and the fields after it: its cluster's past; see `Members`. `restored_at` has
-      only the URLs at which a member has started, which includes the sender's own.
-    """
-
-    index: int
-    members: list[Member]
-    origin: int = 0
-    cluster: int = 0
-    repaired: list[int] = []
-    lineage: Summary = Summary()
-    member: int = 0
-    process: int = 0
-    token: str = ""
-    source: str = ""
-    revision: int = 0
-    has_leader: bool = False
-    position: Position = Position()
-    has_auth: bool = False
-    is_damaged: bool = False
-    founds: int = 0
-    new_id: Annotated[int, msgspec.Meta(ge=0)] = 0
-    replaces: int = 0
-    to: int = 0
-    etcd: EtcdProgress | None = None
-    recoveries: list[str] = []
-    awaits: str = ""
-    unlisted: list[int] = []
-    former_urls: list[str] = []
-    ancestor: int = 0
-    root: int = 0
-    restored_at: dict[str, int] = {}
-    started_at: dict[str, int] = {}
-    adopted: tuple[int, int] | None = None
-    replaced: list[int] = []
-    has_diverged: bool = False
-    fence: str = ""
-    withdrawn: list[str] = []
-
-    @property
-    def urls(self) -> frozenset[str]:
-        return urls_of(self.members)
-
-    @property
-    def voters(self) -> list[int]:
-        return [member.ID for member in self.members if not member.isLearner]
-
-    @property
-    def dropped_urls(self) -> frozenset[str]:
-        """The former URLs that are no member's now. Empty if the cluster has left all of them."""
-        return past_at(self.urls, self.former_urls) - self.urls
-
-    def is_same_cluster(self, other: Description) -> bool:
-        """A cluster has no origin until its first member has published its name."""
-        has_origins = self.origin and other.origin
-        return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
-
-    def has_replaced(self, origin: int) -> bool:
-        """A restore onto empty directories knows its original only from the snapshot."""
-        return origin != 0 and origin in (self.ancestor, *self.replaced)
-
-    def is_offer_to(self, other: Description) -> bool:
-        """Whether this process offers a new ID to `other`'s cluster. One that has no origin yet
-        must not take an offer that was meant for its predecessor.
-        """
-        return bool(self.new_id) and (self.cluster, self.origin) == (other.cluster, other.origin)
-
-
-def description_of(
-    replica: Replica, identity: MemberIdentity, process: int, position: Position
-) -> Description:
-    applier, members = replica.applier, replica.applier.members
-    own = members.get(identity.member_id)
-    restored_at = {
-        url: min(time, members.origin or NOT_STARTED)
-        for url, time in members.restored_at.items()
-        if time != NOT_STARTED or (own is not None and url in own.peerURLs)
-    }
-    return Description(
-        replica.applied_index,
-        listed(members),
-        members.origin,
-        identity.cluster_id,
-        repaired=[each.ID for each in members.list() if members.repair_of(each.ID).count],
-        lineage=applier.lineage.summary(),
-        member=identity.member_id,
-        process=process,
-        token=identity.token,
-        source=identity.source,
-        revision=replica.store.current_rev,
-        has_leader=replica.leader != NONE,
-        position=Position.furthest(position, identity.floor),
-        has_auth=applier.auth.enabled,
-        former_urls=members.former_urls,
-        ancestor=members.ancestor,
-        root=members.root,
-        restored_at=restored_at,
-        started_at=members.started_at,
-        adopted=members.adopted,
-    )
-
-
-describe = msgspec.msgpack.Encoder().encode
-_DECODE = msgspec.msgpack.Decoder(Description).decode
-
-
-def read_description(data: bytes) -> Description:
-    """Raises ValueError if `data` is not a description."""
-    try:
-        description = _DECODE(data)
-        for member in description.members:
-            check_peer_urls(member.peerURLs)
-    except RecursionError as error:
-        raise ValueError("sent a description that is nested too deeply") from error
-    except ApplyError as error:
-        raise ValueError(f"sent a description with invalid peer URLs: {error!r}") from error
-    return description
-
-
-def read_told(data: bytes) -> Description:
-    """Like `read_description`, but also accepts the request with which etcd opens a stream."""
-    if not data.startswith(ETCD_GREETING):
-        return read_description(data)
-    cluster, member = _id_header(data, b"X-Etcd-Cluster-ID"), _id_header(data, b"X-Server-From")
-    return Description(0, [], cluster=cluster, member=member, is_damaged=True, etcd=RUNS_ETCD)
-
-
-def _id_header(request: bytes, name: bytes) -> int:
-    found = re.search(rb"\r\n%b: ([0-9a-f]{1,16})\r\n" % name, request, re.IGNORECASE)
-    if found is None:
-        raise ValueError(f"sent an HTTP request without {name.decode()}")
-    return int(found[1], 16)
 
 
 class Peers:
@@ -196,7 +30,7 @@ class Peers:
       member starts with the members that it discovered.
     - `_heard`: each peer's latest description.
     - `applied()`: the index of the last entry reflected in `members`.
-    - `told_observers`: get the descriptions of processes that want no stream.
+    - `told`: gets the descriptions of processes that want no stream.
     """
 
     def __init__(
@@ -208,6 +42,7 @@ class Peers:
         description: Callable[[], Description],
         lineage: Lineage,
         diverged: Callable[[Diverged], None],
+        told: Callable[[bytes], None],
         removed_by_log: Callable[[], None],
         removed_by_peer: Callable[[], None],
     ) -> None:
@@ -216,8 +51,8 @@ class Peers:
         show that this member must stop.
         """
         self.peers: dict[int, list[str]] = {}
-        self.was_removed = removed_by_peer
-        self.told_observers: list[Callable[[bytes], None]] = []
+        self._removed_by_peer = removed_by_peer
+        self._told = told
         self._description = description
         self._members = members
         self._own = identity.member_id
@@ -246,8 +81,13 @@ class Peers:
         return describe(self._description())
 
     def told(self, description: bytes) -> None:
-        for observer in self.told_observers:
-            observer(description)
+        self._told(description)
+
+    def was_removed(self, description: bytes) -> None:
+        """A recovered cluster has removed all its former members, and has the same ID."""
+        with suppress(ValueError):
+            if self._description().is_same_cluster(read_description(description)):
+                self._removed_by_peer()
 
     def learn(self, sender: int, description: bytes) -> None:
         """Adopt `sender`'s description if it is newer than the local log.

@@ -1,7 +1,7 @@
 """Replaces a member whose data is damaged, without an operator (docs/self-repair.md).
 
-    the damaged member (`survey.py`)        the leader
-      finds its cluster and its seat  ◄──   probes the members that are disconnected (`lookout.py`)
+    the damaged member                      the leader
+      finds its cluster and its seat  ◄──   probes the members that are disconnected
       offers a new ID for the seat    ──►   commits: remove the old ID, add the new one as a learner
       sees its new ID listed          ◄──   probes again
       joins like any new member             promotes it once it has caught up

@@ -1,6 +1,6 @@
 """Makes a running cluster's membership follow the cluster spec.
 
-    a listed process (`by_spec.py`)         the leader
+    a listed process                        the leader
       offers a new ID                 ◄──   asks at each listed URL that is no member's
       sees its new ID listed          ◄──   adds it as a learner, one at a time
       joins like any new member             promotes it once it has caught up
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 
 from esker.node.api import errors
@@ -21,15 +21,12 @@ from esker.node.api.messages import Member
 from esker.node.api.status import status_of
 from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
-from esker.node.membership.by_spec import is_outgrown, lacks_progress
-from esker.node.membership.facts import Directory
+from esker.node.identity.facts import Description
+from esker.node.identity.spec import Spec, SpecSource
+from esker.node.identity.survey import PeerPorts, ask
 from esker.node.membership.reconfigure import MemberChanges
-from esker.node.membership.spec import Spec, SpecSource, Voters, restore_request
-from esker.node.membership.survey import ask
 from esker.node.replication.consensus import Consensus
-from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.feature import Feature
-from esker.raft.net.discovery import Discovery
 from esker.raft.net.throttle import ThrottledWarnings
 from esker.raft.net.transport import Transport
 
@@ -41,10 +38,7 @@ LEAVE_SECONDS = 50.0
 
 
 class Scaling(Feature):
-    """`directory()` is this member's. `restart(reason)` is called if the spec requests a
-    recovery, which only a starting member can take part in, or if the fence shows that this
-    member's files are out of date. `record_restores` is `SeenRestores.update`.
-    """
+    """`description()` is this member's."""
 
     def __init__(
         self,
@@ -54,115 +48,40 @@ class Scaling(Feature):
         changes: MemberChanges,
         *,
         transport: Transport,
-        discovery: Discovery,
-        record_restores: Callable[[str, Iterable[str]], None],
-        directory: Callable[[], Directory],
-        restart: Callable[[str], None],
+        ports: PeerPorts,
+        description: Callable[[], Description],
     ) -> None:
         self._source = source
         self._consensus = consensus
         self._members = members
         self._changes = changes
         self._transport = transport
-        self._discovery = discovery
-        self._record_restores = record_restores
-        self._directory = directory
-        self._restart = restart
+        self._ports = ports
+        self._description = description
         self._now = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
 
     async def run(self) -> None:
         """Follow the spec until canceled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._learn_withdrawals())
-            if self._source.voters_file.path:
-                tasks.create_task(self._note_voters())
-            await self._follow_spec()
-
-    async def _learn_withdrawals(self) -> None:
-        """Ask each peer once per connection. It may be the only one that has seen a restore."""
-        asked: dict[int, float] = {}
-        while True:
-            for member in self._members.list():
-                since = self._transport.active_since(member.ID)
-                if since is None or asked.get(member.ID) == since:
-                    continue
-                for report in await ask(self._discovery, member.peerURLs):
-                    asked[member.ID] = since
-                    self._record(report.state.withdrawn)
-            await asyncio.sleep(STEP_SECONDS)
-
-    def _record(self, withdrawn: Iterable[str] = ()) -> None:
-        spec = self._source.spec
-        self._record_restores(restore_request(spec.recovery if spec else None), withdrawn)
-
-    async def _follow_spec(self) -> None:
         known = None
         while True:
             await self._source.poll()
             spec = self._source.spec
             if spec is not None and spec != known:
                 known = spec
-                self._record()  # The request may be gone by the time this member has restarted.
-                self._check_recovery(spec)
                 members = self._members.list()
                 if members and not any(spec.lists(member) for member in members):
                     log.warning(
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
                     )
-            if (fence := self._source.fence) and fence != self._directory().state.fence:
-                self._restart(f"the cluster was recovered without this member ({fence})")
-            elif self._consensus.is_leader and self._is_outgrown(self._source.voters):
-                self._restart("the cluster has grown without this member")
-            elif (spec := self._source.current) and self._consensus.is_leader:
-                await self._update_fence(spec)
+            if (spec := self._source.current) and self._consensus.is_leader:
                 try:
-                    # The fence must count a learner before it votes.
-                    if not self._source.is_fence_behind:
-                        await self._add_next(spec)
+                    await self._add_next(spec)
                     await self._remove_next(spec)
                 except errors.ApplyError as error:
                     self._warnings.warn(f"cannot change the members yet: {status_of(error).text}")
             await asyncio.sleep(STEP_SECONDS)
-
-    def _is_outgrown(self, voters: Voters) -> bool:
-        """A cluster that has just been founded replaces the voters of another origin instead."""
-        directory = self._directory()
-        return directory.state.origin == voters.origin and is_outgrown(directory, voters)
-
-    async def _update_fence(self, spec: Spec) -> None:
-        # The spec's names count too: after a recovery, some have data but no seat yet.
-        names = {member.name for member in self._members.list() if member.name}
-        await self._source.update_roster(names.union(spec.members))
-        if (voters := self._own_voters()).origin:
-            await self._source.update_voters(voters)
-
-    async def _note_voters(self) -> None:
-        """Keep the pod's file up to date. Without the API, a poll of the spec can take seconds."""
-        file = self._source.voters_file
-        while True:
-            noted = file.voters
-            if await self._may_replace(noted):
-                await file.update(self._own_voters())
-            if file.voters != noted and lacks_progress(self._directory(), noted):
-                # The old note is still this member's floor, and would hold up the next election.
-                self._restart("the cluster has gone on without writes that this pod has seen")
-            await asyncio.sleep(STEP_SECONDS)
-
-    async def _may_replace(self, noted: Voters) -> bool:
-        """An old copy must not erase what gives it away before it has caught up with a quorum."""
-        if self._own_voters().is_behind(noted):
-            try:
-                await wait_for_result(self._consensus.linearizable)
-            except errors.ApplyError as error:
-                log.debug("keeping the pod's note", extra={"error": status_of(error).text})
-                return False
-        is_old = any(map(self._is_outgrown, self._source.known_voters()))
-        return bool(self._members.origin) and not is_old
-
-    def _own_voters(self) -> Voters:
-        return Voters.of(self._directory().state, removed=len(self._members.removed()))
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""
@@ -190,17 +109,6 @@ class Scaling(Feature):
                     return
                 await asyncio.sleep(STEP_SECONDS)
 
-    def _check_recovery(self, spec: Spec) -> None:
-        if spec.recovery is None:
-            return
-        if spec.recovery.request in self._directory().state.recoveries:
-            log.info(
-                "the requested recovery has been carried out. To repeat it, give it a new #NUMBER",
-                extra={"request": spec.recovery.request},
-            )
-        else:
-            self._restart(f"the cluster spec requests a recovery ({spec.recovery.request})")
-
     async def _add_next(self, spec: Spec) -> None:
         members = self._members.list()
         for member in members:
@@ -209,9 +117,9 @@ class Scaling(Feature):
                     await self._changes.promote(member.ID, CLUSTER)
                     log.info("promoted a member", extra=_fields(member))
                 return
-        taken, own = urls_of(members), self._directory().state
+        taken, own = urls_of(members), self._description()
         wanted = {urls[0]: urls for urls in spec.members.values() if taken.isdisjoint(urls)}
-        for offer, url in await ask(self._discovery, wanted):
+        for offer, url in await ask(self._ports, wanted):
             if offer.is_offer_to(own) and not offer.replaces:
                 learner = Member(offer.new_id, peerURLs=list(wanted[url]), isLearner=True)
                 await self._changes.admit(learner)
@@ -242,10 +150,10 @@ class Scaling(Feature):
 
     async def _is_dropped_by_quorum(self, member: Member) -> bool:
         """Each machine may have its own copy of the spec, and the leader's may be out of date."""
-        own = self._directory().state
+        own = self._description()
         voters = {each.ID: each.peerURLs for each in own.members if not each.isLearner}
         urls = [url for number in voters.keys() - {own.member} for url in voters[number]]
-        states = [own, *(report.state for report in await ask(self._discovery, urls))]
+        states = [own, *(report.state for report in await ask(self._ports, urls))]
         agreeing = {s.member for s in states if s.is_same_cluster(own) and member.ID in s.unlisted}
         return len(agreeing.intersection(voters)) > len(voters) // 2
 

@@ -39,24 +39,13 @@ class ApiServer:
     def __exit__(self, *_: object) -> None:
         self._connection.close()
 
-    def config_map(self, name: str) -> dict[str, str] | None:
-        """Return the data of a ConfigMap in the pod's namespace, or None if there is none.
+    def config_map(self, name: str) -> dict[str, str]:
+        """Return the data of a ConfigMap in the pod's namespace.
 
         A mounted ConfigMap would lag by a minute, and is not updated in a terminating pod.
         """
-        try:
-            return dict(self._call("GET", self._path_of(name)).get("data", {}))
-        except FileNotFoundError:
-            return None
-
-    def set_config_map_key(self, name: str, key: str, value: str) -> None:
-        """Set one key, and create the ConfigMap if needed. Unlike a POST, RBAC can limit this to
-        one name. Each key has its own field manager, or applying it would delete the others.
-        """
-        data = {key: value}
-        body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
-        path = f"{self._path_of(name)}?fieldManager=esker-{key}&force=true"
-        self._call("PATCH", path, json.dumps(body))
+        path = f"/api/v1/namespaces/{self._namespace}/configmaps/{quote(name)}"
+        return dict(self._get(path).get("data", {}))
 
     def pod_addresses(self, domain: str) -> dict[str, str]:
         """Return what the cluster's DNS would say without its cache, by host name.
@@ -67,38 +56,19 @@ class ApiServer:
         path = f"/apis/discovery.k8s.io/v1/namespaces/{self._namespace}/endpointslices"
         return {
             f"{endpoint['hostname']}.{domain}": endpoint["addresses"][0]
-            for part in self._call("GET", f"{path}?{urlencode(query)}")["items"]
+            for part in self._get(f"{path}?{urlencode(query)}")["items"]
             for endpoint in part.get("endpoints") or ()
             if "hostname" in endpoint
         }
 
-    def claims(self) -> list[str]:
-        """Return the names of the namespace's PersistentVolumeClaims that may have data.
-
-        A deleted one is left out, since a pod on a dead node keeps it listed indefinitely. An
-        unbound one is not: it may bind to an existing volume once its pod is scheduled.
-        """
-        path = f"/api/v1/namespaces/{self._namespace}/persistentvolumeclaims"
-        return [
-            claim["metadata"]["name"]
-            for claim in self._call("GET", path)["items"]
-            if not claim["metadata"].get("deletionTimestamp")
-        ]
-
-    def _path_of(self, config_map: str) -> str:
-        return f"/api/v1/namespaces/{self._namespace}/configmaps/{quote(config_map)}"
-
-    def _call(self, method: str, path: str, patch: str | None = None) -> Any:
+    def _get(self, path: str) -> Any:
         headers = {"Authorization": f"Bearer {self._token}"}
-        if patch:
-            headers["Content-Type"] = "application/apply-patch+yaml"
         try:
-            self._connection.request(method, path, patch, headers)
+            self._connection.request("GET", path, headers=headers)
             response = self._connection.getresponse()
             body = response.read()
         except http.client.HTTPException as error:
-            raise OSError(f"{method} {path}: {error!r}") from error
-        if response.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-            kind = FileNotFoundError if response.status == HTTPStatus.NOT_FOUND else OSError
-            raise kind(f"{method} {path}: {response.status} {response.reason}")
+            raise OSError(f"GET {path}: {error!r}") from error
+        if response.status != HTTPStatus.OK:
+            raise OSError(f"GET {path}: {response.status} {response.reason}")
         return json.loads(body)

@@ -62,7 +62,9 @@ ADOPTION_FAILPOINTS = {
     "adopt.after_rename": "one more file or directory has been moved",
 }
 RECOVERY_FAILPOINTS = {
-    "recovery.before_record": "the files are forced or restored; the request is not recorded yet",
+    "recovery.after_set_aside": "the old files are moved aside; the restored ones are not in place",
+    "recovery.after_wal": "the WAL has the new origin, but the database does not",
+    "recovery.before_unseal": "both have it, and the member is still sealed",
 }
 ALL_FAILPOINTS = FAILPOINTS | ADOPTION_FAILPOINTS | RECOVERY_FAILPOINTS
 

@@ -1,6 +1,6 @@
 """Replaces etcd's files in a data directory with esker's, and keeps the former.
 
-Whether and when is up to `node.membership.decision`. The new files are complete before any of
+Whether and when is up to `node.identity.decide`. The new files are complete before any of
 etcd's is moved:
 
     prepare   build adopting/member                  after a crash, it is built again
@@ -22,6 +22,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 from shlex import join, quote
+from typing import Protocol
 
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.backend import LmdbBackend
@@ -57,6 +58,28 @@ _NOTE = os.path.join(DATABASE, "README")
 would erase a --wal-dir that has none of its segments.
 """
 _UNTOUCHED = "etcd's files are untouched"
+
+
+class EtcdFiles(Protocol):
+    """What a starting member needs of `Adoption`."""
+
+    def is_needed(self) -> bool: ...
+
+    def read(self) -> EtcdDirectory: ...
+
+    def prepare_conversion(
+        self, found: EtcdDirectory, term: int, origin: int, advance: Advance
+    ) -> None: ...
+
+    def prepare_join(
+        self, found: EtcdDirectory, identity: MemberIdentity, members: Sequence[Member]
+    ) -> None: ...
+
+    def commit(self) -> None: ...
+
+    def finish(self) -> None: ...
+
+    def close(self) -> None: ...
 
 
 class Adoption:

@@ -147,7 +147,7 @@ def _remove_tree(disk: Disk, path: str) -> None:
         disk.remove(path)
 
 
-def move_away_command(config: NodeConfig) -> str:
+def move_away_command(disk: Disk, config: NodeConfig) -> str:
     """A shell command that empties the data directory, and keeps the files.
 
     It moves the folders inside, because the directory itself may be a mount point.
@@ -155,8 +155,8 @@ def move_away_command(config: NodeConfig) -> str:
     directories = Directories.of(config)
     paths = directories.roots
     suffixes = (f".old-{number}" for number in count(1))
-    suffix = next(s for s in suffixes if not any(os.path.lexists(path + s) for path in paths))
-    present = [path for path in paths if os.path.lexists(path)] or paths
+    suffix = next(s for s in suffixes if not any(disk.exists(path + s) for path in paths))
+    present = [path for path in paths if disk.exists(path)] or paths
     steps = [shlex.join(["mv", path, path + suffix]) for path in present]
     if directories.has_separate_wal and segments_in(config.wal_dir):  # They are etcd's.
         source, target = shlex.quote(config.wal_dir), shlex.quote(directories.wal + suffix)

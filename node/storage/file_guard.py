@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shlex
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
@@ -29,10 +28,6 @@ class FilesGone(DataLost):
         super().__init__(message)
         self.path = path
         self.was_moved = was_moved
-
-    @property
-    def recreate_command(self) -> str:
-        return shlex.join(["mkdir", "-p", self.path])
 
 
 async def guard_files(
@@ -94,14 +89,6 @@ def fingerprint(config: NodeConfig) -> object:
                     status = os.stat(path)
                     found.append((path, status.st_ino, status.st_size, status.st_mtime_ns))
     return os.path.isdir(config.data_dir), sorted(found)
-
-
-def identify_folders(config: NodeConfig) -> object:
-    """Like `fingerprint`, but it changes only if `member` or the WAL's folder is moved, deleted or
-    replaced, and not with the member's own writes.
-    """
-    directories = Directories.of(config)
-    return _identity(directories.member), _identity(directories.wal)
 
 
 def _identity(path: str) -> tuple[int, int] | None:

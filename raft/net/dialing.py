@@ -168,7 +168,7 @@ async def dial(
             transport.close()
             raise HandshakeRejected(str(error)) from error
     if reply.verdict == Verdict.REMOVED_SENDER:
-        membership.was_removed()
+        membership.was_removed(reply.description)
     if reply.verdict != Verdict.ACCEPTED:
         transport.close()  # This still sends the Confirmation.
         raise HandshakeRejected(explain(identity, reply, reply.verdict))

@@ -128,8 +128,8 @@ class Membership(Protocol):
         For etcd, its HTTP request stands in. Raises ValueError if it is malformed.
         """
 
-    def was_removed(self) -> None:
-        """A peer has reported that this member was removed."""
+    def was_removed(self, description: bytes) -> None:
+        """The process with this description says that this member was removed."""
 
     def observe(self, changed: Callable[[], None]) -> None:
         """Call `changed` after every later change of `peers` or of the description."""

@@ -187,7 +187,7 @@ def test_the_runbook_restores_with_etcds_tool(new_cluster: NewCluster, etcd: Pro
         restore_into([member], snapshot, etcd.etcdutl)
         member.start()
         if member is cluster[0]:
-            says(member, "is running under esker")
+            says(member, "a decision about a running cluster")
     assert has_color(cluster)
 
 
@@ -268,13 +268,8 @@ def test_a_late_volume_founds_no_second_cluster(new_cluster: NewCluster, etcd: P
     volume = first.data_dir.rename(first.directory / "volume")
     first.flags["initial-cluster"] = initial_cluster([first])
     switch([first])
-    says(first, "an etcd cluster has a member at its address")
-    kill(cluster)
+    says(first, "an etcd cluster is running")
     switch(others)
-    says(others[0], "switch from etcd")
-    first.log_path.write_text("")
-    first.start()
-    says(first, "an etcd cluster has a member at its address")
     volume.rename(first.data_dir)
     assert has_color(cluster)
 
@@ -301,36 +296,12 @@ def test_a_cluster_that_a_late_volume_has_founded_stops_for_etcd(
     found_without_the_volume(cluster)
     for member in others:
         member.start()
-    advice = says(first, "is mounted")
-    assert first.wait_exit() == 1
+    advice = says(first, "has given way to an etcd cluster")
     wait_until("removal", lambda: not run("member", "remove", seat, at=others[0].client_url).code)
     wait_until("both know", lambda: all(len(each.client.members()) == 2 for each in others))
     follow(advice, "rm")
-    first.start()
     first.wait_healthy()
     assert served(first.client)[b"color"].value == b"blue"
-
-
-@pytest.mark.parametrize("is_wanted", [False, True])
-def test_a_cluster_that_a_late_volume_has_founded_stops(
-    new_cluster: NewCluster, is_wanted: bool
-) -> None:
-    first, *others = cluster = started(new_cluster(), ANY_ETCD)
-    volume = found_without_the_volume(cluster)
-    switch(others)
-    advice = says(first, "is mounted")
-    assert first.wait_exit() == 1
-    if is_wanted:
-        kill(others)
-        first.start()
-        assert first.wait_exit() == 1
-        follow(advice, "rm")
-        first.start()
-        first.wait_healthy()
-    else:
-        first.data_dir = volume
-        first.start()
-        assert has_color(cluster)
 
 
 def test_a_member_that_has_moved_without_an_update(new_cluster: NewCluster) -> None:
@@ -340,7 +311,7 @@ def test_a_member_that_has_moved_without_an_update(new_cluster: NewCluster) -> N
     moved.stop()
     moved.peer_url = f"http://127.0.0.1:{free_port()}"
     switch([moved])
-    advice = says(moved, "cannot be reached at that URL")
+    advice = says(moved, "cannot be reached at")
     moved.stop()
     moved.command = other.command
     moved.start()
@@ -382,7 +353,7 @@ def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) ->
     survivor.wait_healthy()
     assert late.peer_url not in says(survivor, "To go back to etcd")
     switch([late])
-    advice = says(late, "is running under esker")
+    advice = says(late, "a decision about a running cluster")
     late.stop()
     use_settings(late, follow(advice, "eskerctl"))
     follow(advice, "mv")
@@ -400,60 +371,6 @@ def switch_until_converted(cluster: Cluster) -> Member:
         says(member, "To go back to etcd")
     (found,) = (member for member in cluster if "converted etcd's database" in member.log())
     return found
-
-
-def test_freshly_converted_files_do_not_overwrite_a_new_cluster(new_cluster: NewCluster) -> None:
-    """The same flags give it the same IDs, and etcd's log would win an election there."""
-    cluster = started(new_cluster(), ANY_ETCD)
-    for _ in range(50):
-        cluster[0].client.put(b"color", b"red")
-    late = switch_until_converted(cluster)
-    others = [member for member in cluster if member is not late]
-    kill(cluster)
-    volume = late.data_dir.rename(late.directory / "volume")
-    for member in others:
-        member.wipe()
-    cluster.start()[0].client.put(b"color", b"blue")
-    assert has_color(cluster, "blue")
-    for member in cluster:
-        member.stop()
-    late.data_dir = volume
-    late.start()
-    others[0].start()
-    says(others[0], "belongs to another cluster")
-    others[1].start()
-    for member in others:
-        member.wait_healthy()
-        assert served(member.client)[b"color"].value == b"blue"
-    says(late, "waiting for another cluster")
-    kill(others)
-    for member in others:
-        member.wipe()
-        member.start()
-    assert has_color(cluster)
-
-
-@pytest.mark.parametrize("has_converted", [True, False], ids=["converted", "empty"])
-def test_a_volume_from_an_abandoned_restore_stays_out(
-    new_cluster: NewCluster, has_converted: bool
-) -> None:
-    """etcd's tool gives every restore the same IDs and the same log, whatever its data."""
-    source, cluster = killed_etcd(new_cluster).start()[0], new_cluster()
-    restore_into(cluster, save(source), ANY_ETCD.etcdutl)
-    converted = switch_until_converted(cluster)
-    kill(cluster)
-    late = next(member for member in cluster if (member is converted) == has_converted)
-    volume = late.data_dir.rename(late.directory / "volume")
-    source.client.put(b"color", b"blue")
-    restore_into(cluster, save(source), ANY_ETCD.etcdutl)
-    assert has_color(cluster.start(), "blue")
-    late.stop()
-    late.data_dir = volume
-    late.start()
-    says(late, "another cluster" if has_converted else "move its data directory")
-    late.kill()
-    late.wipe()
-    assert has_color(cluster.start(), "blue")
 
 
 def test_a_member_is_wiped_before_it_gets_a_copy(new_cluster: NewCluster) -> None:

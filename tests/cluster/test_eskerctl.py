@@ -123,3 +123,9 @@ def test_a_large_range_is_read_completely_in_pages(new_cluster: NewCluster) -> N
         assert client.txn(success=puts)["succeeded"]
     lines = ok("get", "", "--prefix", "--keys-only", at=cluster[0].client_url).split()
     assert len(lines) == len(set(lines)) == 12_000
+
+
+def test_doctor_names_a_silent_endpoint_that_is_no_member(new_cluster: NewCluster) -> None:
+    survivor, lost = new_cluster(1).start()[0], new_cluster(1)[0]
+    done = run("doctor", "--seconds=0.1", at=f"{survivor.client_url},{lost.client_url}")
+    assert f"skipped  {lost.client_url}: no response" in done.out

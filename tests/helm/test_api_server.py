@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
-from esker.node.membership.spec import Recovery, parse_spec
+from esker.node.identity.spec import parse_spec
 from tests.cluster.harness import ROOT, Cluster
 from tests.cluster.kubernetes import ApiServer
 from tests.helm.chart import CHART, needs_helm, output, render
@@ -76,45 +76,25 @@ def test_a_packaged_chart_has_the_alerts(tmp_path: Path) -> None:
     assert monitor["endpoints"][0]["port"] in {port["name"] for port in service["spec"]["ports"]}
 
 
-def test_scaling_and_recovery_restart_no_member() -> None:
+def test_scaling_restarts_no_member() -> None:
     common = "image=esker,tls.secretName=tls,backup.enabled=true"
-    changes = "replicas=1", "replicas=7", "survivor=esker-1", "restore.to=latest"
+    changes = "replicas=1", "replicas=7"
     first, *others = (render(common, each)["StatefulSet", "esker"]["spec"] for each in changes)
     assert all(each["template"] == first["template"] for each in others)
 
 
-URL = "http://esker-backup.default.svc:2383/snapshot"
-
-
-@pytest.mark.parametrize(
-    ("values", "recovery"),
-    [
-        ("survivor=esker-1#2", Recovery("survivor: esker-1#2", "esker-1")),
-        ("restore.to=latest#2", Recovery(f"restore: {URL}#2", "esker-0", URL)),
-        (
-            "restore.to=1000000012,restore.generation=g,restore.oldAuth=true",
-            Recovery(
-                f"restore: {URL}?to=1000000012",
-                "esker-0",
-                f"{URL}?to=1000000012&generation=g&old-auth=true",
-            ),
-        ),
-    ],
-)
-def test_the_text_of_a_request_never_changes(values: str, recovery: Recovery) -> None:
-    """Members record it. After a change, upgrading the chart would repeat an old recovery."""
-    objects = render("image=esker,backup.enabled=true", values)
-    assert parse_spec(objects["ConfigMap", "esker"]["data"]).recovery == recovery
+def test_the_empty_values_of_the_last_release_are_accepted() -> None:
+    """`helm upgrade --reuse-values` brings them along."""
+    objects = render("image=esker,survivor=,restore.to=,restore.oldAuth=false")
+    assert len(parse_spec(objects["ConfigMap", "esker"]["data"]).members) == 3
 
 
 @pytest.mark.parametrize(
     ("values", "error"),
     [
         ("replicas=2", "must be 1, 3, 5 or 7"),
-        ("survivor=esker-3", "must be one of esker-0, esker-1, esker-2"),
-        ("restore.to=latest", "needs backup.enabled"),
-        ("survivor=esker-1,restore.to=latest", "both set"),
-        ("backup.enabled=true,restore.to=yesterday", "must be latest, a revision, or a time"),
+        ("survivor=esker-1", "esker recover"),
+        ("restore.to=latest", "--snapshot http://esker-backup:2383/snapshot"),
         ("backup.s3=s3://bucket", "nothing is backed up"),
         ("settings.force-new-cluster=true", "settings.force-new-cluster cannot be set"),
         ("replica=5", "replica"),

@@ -1,7 +1,6 @@
 """The rendered pod spec, run as three Docker containers. `Pods` does the kubelet's part.
 
 There is no Kubernetes API, so this also shows what members can do without their cluster spec.
-They cannot found a cluster, so their first start is without that flag.
 """
 
 from __future__ import annotations
@@ -54,7 +53,7 @@ class Pods:
         (self._container,) = self._pod["containers"]
         self._root = root
 
-    def start(self, name: str, *, has_spec: bool = True) -> None:
+    def start(self, name: str) -> None:
         pod, container = self._pod["securityContext"], self._container["securityContext"]
         options = [
             f"--name={PREFIX}-{name}",
@@ -70,12 +69,8 @@ class Pods:
         for alias in self._pod.get("hostAliases", ()):
             options += [f"--add-host={host}:{alias['ip']}" for host in alias["hostnames"]]
         for variable in self._container["env"]:
-            if variable["name"] == "ETCD_CLUSTER_SPEC" and not has_spec:
-                continue
             value = variable.get("value", name).replace("$(ETCD_NAME)", name)
             if reference := variable.get("valueFrom", {}).get("configMapKeyRef"):
-                if reference.get("optional"):
-                    continue
                 value = self._spec["data"][reference["key"]]
             options.append(f"--env={variable['name']}={value}")
         for mount in self._container["volumeMounts"]:
@@ -90,11 +85,9 @@ class Pods:
         output("docker", "run", "--detach", *options, self._container["image"], *arguments)
 
     def start_cluster(self) -> None:
-        for has_spec in (False, True):
-            for name in NAMES:
-                self.delete(name)
-                self.start(name, has_spec=has_spec)
-            self.wait_ready()
+        for name in NAMES:
+            self.start(name)
+        self.wait_ready()
 
     def delete(self, name: str, *, wipe: bool = False) -> None:
         subprocess.run(["docker", "rm", "-f", f"{PREFIX}-{name}"], capture_output=True, check=False)
@@ -185,6 +178,9 @@ def test_pods_form_a_cluster_and_survive_lost_volumes(pods: Pods) -> None:
             f"{name} waits", lambda name=name: "no leader has replaced" in pods.log(name), 60
         )
         assert (pods.is_alive(name), pods.is_ready(name)) == (True, False)
+    output("docker", "exec", f"{PREFIX}-{third}", "esker", "recover", "--yes")
+    pods.wait_ready()
+    assert pods.ctl(first, "get", "color", "--print-value-only") == "red"
 
 
 def test_the_backup_pod(pods: Pods, objects: Any, tmp_path: Path) -> None:

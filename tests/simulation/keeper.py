@@ -12,8 +12,9 @@ from typing import Any
 from esker.node.api.errors import RequestError, Retryable
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
+from esker.node.identity.decide import Row
+from esker.node.identity.start import Refused, Restart
 from esker.node.member.parts import Parts
-from esker.node.member.shutdown import Restart
 from esker.raft.wal.replay import WalError
 from tests.simulation.evidence import Evidence
 from tests.simulation.history import History, Violation
@@ -24,8 +25,6 @@ from tests.simulation.workload import LOST, Client
 
 _KEEPER_SECONDS = 0.1
 _EXISTING = "--initial-cluster-state=existing"
-_STALE_FLAG = "no such peer URL"
-_REMOVED = "was removed from the cluster"
 ROOM = 1 << 40
 
 
@@ -127,8 +126,6 @@ class Keeper:
         if now >= due or self.healing or isinstance(member.failure, Restart):
             del self._restart_at[member.name]
             self._repair(member)
-            if _STALE_FLAG in str(member.failure):  # A member was removed before this one joined.
-                member.settings = self.cluster.joining_flags(member.name, self.options.settings)
             if self.options.rejoins and member.number and _EXISTING not in member.settings:
                 member.settings.append(_EXISTING)
             member.start()
@@ -230,7 +227,7 @@ class Keeper:
     def explains(self, member: SimMember) -> None:
         """Raise Violation if a process exited and no injected fault explains it."""
         failure, name = member.failure, member.name
-        if failure is None or _REMOVED in str(failure):
+        if failure is None or (isinstance(failure, Refused) and failure.row is Row.REMOVED):
             number = member.number
             removed = any(each.members.is_removed(number) for each in self.cluster.living()) or (
                 member.state is not None and member.state.replica.applier.members.is_removed(number)
@@ -240,16 +237,14 @@ class Keeper:
             return
         hurt = name in self.hurt and isinstance(failure, WalError | OSError)
         # A new member may offer a new ID, and then take the old one before a leader has acted.
-        is_replaced_early = "is an older copy" in str(failure) and _is_unnamed(member)
+        is_replaced_early = "was removed or replaced" in str(failure) and _is_unnamed(member)
         if is_replaced_early:
             self.damaged(member)
         was_stopping = name in self.stop_requested and "checks the files again" in str(failure)
         damaged = name in self.broken and (isinstance(failure, Restart) or was_stopping)
         if damaged:
             self.keep_evidence(member)
-        reasons = ("has no member", "no member responds", _STALE_FLAG)
-        left_out = any(text in str(failure) for text in reasons)
-        if not (hurt or damaged or left_out):
+        if not (hurt or damaged):
             where = "".join(traceback.format_exception(failure))
             raise Violation(f"{name} ended: {failure!r}\n{where}")
 

@@ -5,23 +5,24 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from unittest.mock import patch
 
-from esker.mvcc.backend import META
 from esker.node.api.messages import PutRequest
-from esker.node.apply import schema
 from esker.node.apply.requests import CLUSTER
-from esker.node.files.bootstrap import Directories, Opener, make_directory, open_data
+from esker.node.identity.recover import RecoveryError
 from esker.node.membership import repair
 from tests.simulation.history import Violation
 from tests.simulation.journal import Journal
 from tests.simulation.keeper import ROOM
 from tests.simulation.operating import NAMES, Operator, identity_of
-from tests.simulation.sim_backend import StateFile
+from tests.simulation.scenario import is_sealed
 from tests.simulation.sim_cluster import SimMember, Volume
+from tests.simulation.sim_files import restore
 from tests.simulation.sim_loop import Life, SimLoop
 from tests.simulation.sim_network import peer_url
+from tests.simulation.site import recover
 
 
 def _rot(member: SimMember, data: bytes = b"rotten") -> None:
@@ -73,7 +74,7 @@ async def wipe_while_the_others_are_down(operator: Operator) -> None:
     await asyncio.sleep(1.0)
     written = twin.parts.replica.store.current_rev
     await operator.start(*others)
-    await operator.until("the empty cluster has stopped", lambda: "stays down" in str(twin.failure))
+    await operator.until("the empty cluster has stopped", lambda: is_sealed(twin))
     await asyncio.sleep(2.0)
     if twin.listening or len(twin.database_file.rows().tables.get("key", ())) != written - 1:
         raise Violation(f"rule 2: {twin.name} has not stayed down with its files")
@@ -91,24 +92,10 @@ async def restore_on_some(operator: Operator) -> None:
     operator.identity, operator.before_auth = None, {}
     operator.team = [operator.host(name, list(NAMES)) for name in NAMES]
     for member in operator.random.sample(operator.team, operator.random.randint(1, 2)):
-        await _restore(member, state, source=str(len(operator.keys)))
+        await restore(member, state)
     await operator.start(*operator.team, gap=3.0)
     await operator.settle()
     operator.identity = identity_of(operator.team[0])
-
-
-async def _restore(member: SimMember, state: StateFile, source: str) -> None:
-    """Do what `eskerctl snapshot restore` does."""
-    dropped = (schema.ALARM, schema.CLUSTER, schema.MEMBERS, schema.MEMBERS_REMOVED, META)
-    config, seams = member.config(), member.seams()
-    backend = Directories.of(config).backend
-    make_directory(member.disk, backend)
-    member.disk.open(f"{backend}/database", create=True).close()
-    member.disk.sync_dir(backend)
-    tables = {name: rows for name, rows in state.tables.items() if name not in dropped}
-    member.database_file.replace(StateFile(0, 0, tables))
-    opener = Opener(member.disk, seams.backend, seams.wal, seams.faults)
-    (await open_data(config, opener, joining=None, source=source)).close()
 
 
 async def start_unlisted_members(operator: Operator) -> None:
@@ -230,6 +217,29 @@ async def wipe_a_new_voter(operator: Operator) -> None:
     await operator.start(holder)
 
 
+async def lose_the_quorum(operator: Operator) -> None:
+    """The recovery meets a power cut, and is run until it has nothing left to do."""
+    random = operator.random
+    keeper, *others = random.sample(operator.team, 3)
+    await operator.stop(*others)
+    for member in others:
+        if random.random() < 0.5:
+            _rot(member)
+        else:
+            member.volume = Volume.empty()
+    await operator.start(*others)
+    operator.identity, operator.before_auth = None, {}
+    victim = random.choice(operator.team)
+    victim.disk.cut_at = victim.disk.operations + random.randrange(40)
+    while not operator.is_whole():
+        with suppress(RecoveryError):
+            await recover(keeper)
+        await asyncio.sleep(5.0)
+    victim.disk.cut_at = None
+    await operator.settle()
+    operator.identity = identity_of(keeper)
+
+
 async def grow_and_shrink(operator: Operator) -> None:
     for member in [await operator.add(name) for name in ("m4", "m5")]:
         await operator.settle()
@@ -240,6 +250,7 @@ MOVES = (
     *(wipe_one, go_back_before_authentication, wipe_while_the_others_are_down, restore_on_some),
     *(start_unlisted_members, reuse_an_address, copy_a_peers_directory, cause_a_passing_fault),
     *(wipe_all_in_turn, repair_on_a_small_disk, wipe_a_new_voter, grow_and_shrink),
+    lose_the_quorum,
 )
 
 

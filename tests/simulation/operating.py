@@ -25,8 +25,8 @@ from esker.node.api.rpcs import Access
 from esker.node.apply.members import listed
 from esker.node.apply.requests import CLUSTER
 from esker.node.files.bootstrap import BootstrapError
+from esker.node.identity.start import Restart
 from esker.node.member.parts import Parts
-from esker.node.member.shutdown import Restart
 from esker.node.services.gate import Gate
 from esker.node.services.methods import ANONYMOUS
 from tests.simulation.history import Violation
@@ -85,8 +85,8 @@ class Operator:
         if member.name in self.strangers:
             if parts.cluster_id == self.identity[0]:
                 self._problem = f"rule 3: {member.name} has joined another cluster"
-        elif state.list() and not state.origin and member.name not in self.ignorant:
-            self._problem = f"rule 2: {member.name} founds a cluster, but could have known better"
+        elif state.origin not in (0, self.identity[1]) and member.name not in self.ignorant:
+            self._problem = f"rule 2: {member.name} is in a new cluster, but could know better"
 
     def ended(self, member: SimMember, left: list[str]) -> None:
         if left or not isinstance(member.failure, BootstrapError | Restart | None):

@@ -8,15 +8,15 @@ _REPAIRS = (
     bug(
         "wiped-keeps-id",
         "a wiped member starts again under its old ID",
-        ("node.membership.decision:_without_files", "if cluster.has_started(seat):", "if False:"),
+        ("node.identity.decide:_unusable", "if is_used or (", "if False and ("),
     ),
     bug(
         "founded-by-quorum",
         "a quorum of members without data founds a cluster",
         (
-            "node.membership.decision:_missing_founders",
-            "return missing",
-            "return missing if len(missing) > len(flags.peers) // 2 else {}",
+            "node.identity.decide:_unborn",
+            "if missing := missing | _unlisted_peers(flags, own, heard):",
+            "if len(missing) > len(peers) // 2:",
         ),
     ),
     bug(
@@ -32,9 +32,9 @@ _REPAIRS = (
         "new-id-repeated",
         "every attempt at a repair offers the same ID",
         (
-            "node.member.lifecycle:_Lifecycle.__init__",
-            "seams.jitter((1 << 64) - 1) + 1",
-            "int.from_bytes(config.name.encode())",
+            "node.identity.start:Start.__init__",
+            "new_id=draw()",
+            "new_id=int.from_bytes(directory.config.name.encode())",
         ),
     ),
     bug(
@@ -55,9 +55,11 @@ _REPAIRS = (
         "moved-before-commit",
         "the files are moved aside before the replacement is committed",
         (
-            "node.member.lifecycle:_Lifecycle._wait",
-            "files, has_offered = self._files, False",
-            'files, has_offered = self._files, False\n    files.set_aside("", has_quorum=False)',
+            "node.identity.start:Start._wait",
+            "advice = self._advise(files, decision)",
+            "if files.condition is Condition.DAMAGED:\n"
+            '        self._directory.set_aside("", has_quorum=False)\n'
+            "    advice = self._advise(files, decision)",
         ),
     ),
     bug(
@@ -82,7 +84,7 @@ _OPERATOR = (
         "serves-without-users",
         "rule 1: a member from before authentication opens the client port",
         (
-            "node.membership.lookout:Lookout.lacks_users",
+            "node.identity.survey:Lookout.lacks_users",
             "return not own.has_auth and",
             "return False and",
         ),
@@ -99,58 +101,47 @@ _OPERATOR = (
     bug(
         "founds-without-listening",
         "rule 2: a member that lists only itself founds a cluster immediately",
-        ("node.membership.decision:_has_listened", "not flags.listens or", "True or"),
+        ("node.identity.decide:_has_listened", "not flags.listens or", "True or"),
     ),
     bug(
         "twin-keeps-running",
         "rule 2: an empty cluster does not stop when it meets the real one",
-        (
-            "node.membership.decision:_with_intact_files",
-            "if _gives_way(flags, directory, other) and not is_superseded:",
-            "if False:",
-        ),
+        ("node.identity.decide:_intact", "and _yields_to(flags, own, cluster)", "and False"),
     ),
     bug(
         "founds-beside-a-peer",
         "rule 2: any response from the listed peers is enough to found a cluster",
+        ("node.identity.decide:_unborn", "if _is_listed(flags, cluster) or ", "if "),
         (
-            "node.membership.decision:_without_seat",
-            "if _has_listed_peer(flags, cluster):",
-            "if False:",
-        ),
-        (
-            "node.membership.decision:_missing_founders",
-            "0 if state is None else state.founds",
-            "0 if state is None else flags.cluster_id",
+            "node.identity.decide:_agrees",
+            "if peer is None or",
+            "if peer and peer.members:\n        return True\n    if peer is None or",
         ),
     ),
     bug(
         "founds-beside-a-restore",
         "rule 2: empty members found a cluster instead of joining a restored one",
         (
-            "node.membership.decision:_without_files",
-            "(flags.cluster_id, flags.founder_id) == (cluster.state.cluster, seat.ID)",
-            "flags.founder_id == seat.ID",
+            "node.identity.birth:join",
+            "(home.cluster, [decision.seat.ID]) == (flags.cluster_id, ids)",
+            "[decision.seat.ID] == ids",
         ),
     ),
     bug(
         "adopted-by-a-stranger",
         "rule 3: any cluster that lists a member's address is its own",
-        ("node.membership.decision:_find_home", " and _is_own(flags, files, cluster, seat)", ""),
+        ("node.identity.decide:decide", " if _is_own(flags, own, each)", ""),
     ),
     bug(
         "copy-runs-as-its-peer",
         "rule 3: a member runs on a copy of a peer's directory",
-        (
-            "node.membership.decision:_with_intact_files",
-            "if copy := _as_copy(flags, directory, heard, own):",
-            "if copy := None:",
-        ),
+        ("node.identity.decide:_is_brought_here", "return member is not None", "return False"),
+        ("node.identity.decide:_intact", "if twin and ", "if False and "),
     ),
     bug(
         "seat-taken-on-one-word",
         "rule 3: one lagging peer is enough to take a seat that looks unused",
-        ("node.membership.decision:_take_unused_seat", "if missing and ", "if False and "),
+        ("node.identity.decide:_take_unused_seat", "if missing and ", "if False and "),
     ),
     bug(
         "votes-below-the-floor",
@@ -161,19 +152,19 @@ _OPERATOR = (
         "damage-is-permanent",
         "rule 4: a fault that has passed still counts as damage",
         (
-            "node.member.data_directory:DataDirectory.examine",
-            "found = await self._find()",
-            "found = await self._find()\n    if found.condition is Condition.DAMAGED:\n"
-            "        self.mark_forgetful(found.finding)",
+            "node.identity.directory:DataDirectory.examine",
+            "found = await self._read()",
+            "found = await self._read()\n        if found.condition is Condition.DAMAGED:\n"
+            "            self.damaged.write_marker(found.finding)",
         ),
     ),
     bug(
         "never-founds-again",
         "rule 4: a member that has heard of its old cluster waits for it forever",
         (
-            "node.membership.survey:announcement",
-            "is Condition.EMPTY:",
-            "is Condition.EMPTY and heard.former is None:",
+            "node.identity.decide:_unlisted_peers",
+            "unlisted = heard.met",
+            'if heard.met:\n        return {"": heard.met}\n    unlisted = heard.met',
         ),
     ),
     bug(

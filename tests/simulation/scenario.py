@@ -45,6 +45,10 @@ def simulate(scenario: Callable[[SimCluster], Coroutine[None, None, None]], seed
     assert not loop.errors
 
 
+def is_sealed(member: SimMember) -> bool:
+    return member.disk.exists(f"/{member.name}/member/DIVERGED")
+
+
 async def until(holds: Callable[[], object], poll_seconds: float = 0.05) -> None:
     async with asyncio.timeout(20):
         while not holds():  # noqa: ASYNC110 - no event to wait for

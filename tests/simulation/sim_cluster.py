@@ -9,25 +9,36 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple, Protocol
 
+from msgspec.msgpack import decode
+
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.backend import DEFAULT_LIMITS, BatchLimits
 from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
+from esker.node.identity.start import Memory, Restart
 from esker.node.member.client_port import ClientPort, new_client_port
 from esker.node.member.lifecycle import run_member
 from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
-from esker.node.member.shutdown import Memory, Restart, Shutdown
+from esker.node.member.shutdown import Shutdown
 from esker.node.server.sniffer import Sniffer
+from esker.node.storage.damage import remove_note
 from esker.raft.wal.wal import Wal
 from tests.faulty_disk import Directory
 from tests.simulation.journal import Journal
-from tests.simulation.sim_backend import DatabaseFile, SimBackend, SimStateCopy, faults_in
+from tests.simulation.sim_backend import (
+    DatabaseFile,
+    SimBackend,
+    SimStateCopy,
+    StateFile,
+    faults_in,
+)
 from tests.simulation.sim_discovery import Responder, SimDiscovery
 from tests.simulation.sim_disk import SimDisk
+from tests.simulation.sim_files import SimAdoption
 from tests.simulation.sim_loop import Killed, Life, SimLoop
 from tests.simulation.sim_network import Network, SimTransport, peer_url
 from tests.simulation.sim_wal import SimWal
@@ -151,6 +162,8 @@ class SimMember:
         self.kill_with_power = True
         self.slowness = 1.0
         self.lives = 0
+        self.touched = 0
+        """Raise it after changing the files of a member that is waiting."""
 
     @property
     def alive(self) -> bool:
@@ -335,6 +348,10 @@ class SimMember:
                 disk.open(f"{path}/database", create=True).close()
                 disk.sync_dir(path)
                 self.database_file = DatabaseFile()
+            if disk.exists(f"{path}/staged") and path == f"/{self.name}/member/backend":
+                self.database_file = DatabaseFile()  # A restore has been moved into place.
+                self.database_file.replace(decode(disk.read(f"{path}/staged"), type=StateFile))
+                remove_note(disk, f"{path}/staged")
             if disk.size(f"{path}/database"):
                 raise CorruptionError(f"{path} is damaged")
             return SimBackend(
@@ -357,7 +374,6 @@ class SimMember:
             disk=disk,
             wal=cluster.wal_files,
             jitter=random.randrange,
-            wall_clock=lambda: asyncio.get_running_loop().time(),
             backend=backend,
             excerpt=backend,
             wal_thread=wal_thread,
@@ -368,9 +384,10 @@ class SimMember:
             port=partial(_Port, self),
             waiting_port=_NoPort.open,
             guard_files=lambda config, opened, fail: asyncio.sleep(0),
-            fingerprint=lambda config: None,
-            identify_folders=lambda config: None,
-            same_addresses=lambda urls, others: False,
+            fingerprint=lambda config: self.touched,
+            read_spec=lambda config: (cluster.spec_for(self.name), {}),
+            adoption=lambda config, disk, hit: SimAdoption(self),
+            salvage_advice=lambda config: "",
             record_times=lambda times: asyncio.sleep(0),
             settle=lambda: None,
             watch_limits=cluster.watch_limits,
@@ -418,6 +435,11 @@ class SimCluster:
         self.commit_seconds: Callable[[], float] = lambda: 0.005
         self.watch_limits: Limits = random.choice((Limits(), _SMALL_LIMITS, _SMALL_LIMITS))
         self.members: dict[str, SimMember] = {}
+        self.specs: dict[str, object] = {}
+        """The cluster spec by host. The key "" is for those without one of their own."""
+
+    def spec_for(self, name: str) -> object:
+        return self.specs.get(name, self.specs.get(""))
 
     def found(self, size: int, settings: list[str]) -> None:
         """Add the initial members, without starting them."""

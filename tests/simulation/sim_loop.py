@@ -39,6 +39,11 @@ class Life:
         self._tasks: list[asyncio.Task[Any]] = []
         self._tasks_max = 100
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the calling code belongs to this life."""
+        return _LIFE.get() is self
+
     def own(self, task: asyncio.Task[Any]) -> None:
         """Track a task created in this life."""
         self._tasks.append(task)

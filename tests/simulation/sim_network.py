@@ -259,7 +259,7 @@ class SimTransport:
         network.journal.note("rejected", self.name, peer.name, verdict.name)
         later = partial(self._loop.call_later, network.latency(self.name, peer.name))
         if verdict == Verdict.REMOVED_SENDER:
-            later(self.membership.was_removed, context=self._context)
+            later(self.membership.was_removed, peer.membership.describe(), context=self._context)
         elif verdict == Verdict.UNKNOWN_SENDER:
             description = self.membership.describe()
             later(peer._learn, self, description, context=peer._context)

@@ -20,7 +20,7 @@ from esker.mvcc.backend import KEY
 from esker.node.api.messages import PutRequest
 from tests.simulation.planted import planted
 from tests.simulation.planted_bugs import Bug, Change
-from tests.simulation.scenario import changed, founded, leading, simulate, until
+from tests.simulation.scenario import changed, founded, is_sealed, leading, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember
 
 COMPACTING = ("--snapshot-count=5", "--snapshot-catchup-entries=2")
@@ -123,7 +123,7 @@ async def member_returns(cluster: SimCluster, story: Story) -> None:
     await until(lambda: a.down or None in responses)
     reading.cancel()
     assert None not in responses, "A served a linearizable read"
-    assert "the only copy" in str(a.failure)
+    assert is_sealed(a)
     assert dict(a.database_file.rows().tables[KEY]) == rows
 
     await until(lambda: cluster.leader)
@@ -132,10 +132,9 @@ async def member_returns(cluster: SimCluster, story: Story) -> None:
     assert story.early or cluster.leader.parts.consensus.term == term
 
     await kill(b, c)
-    failure = str(a.failure)
     a.start()
-    await until(lambda: a.down)
-    assert str(a.failure) == failure
+    await asyncio.sleep(10)
+    assert not a.serving
 
 
 async def member_returns_in_time(cluster: SimCluster, story: Story) -> None:
@@ -170,9 +169,7 @@ BUGS = {
     "higher_term": Change(
         "node.membership.peers:Peers._outvoted", "len(quorum) > len(voters) // 2", "quorum"
     ),
-    "shorter": Change(
-        "node.storage.divergence:read_divergence", "return read_note(", "return '' and read_note("
-    ),
+    "shorter": Change("node.identity.decide:decide", "if files.seal:", "if False:"),
 }
 """Planted bugs, by the story that catches them."""
 

@@ -223,4 +223,4 @@ def test_a_member_warns_if_its_seat_is_unused_because_all_data_is_gone(
         assert all(member.serving for member in cluster.members.values())
 
     simulate(scenario)
-    assert caplog.text.count("starting a new, empty cluster") == 2
+    assert caplog.text.count("the cluster that this member belonged to is gone") == 2

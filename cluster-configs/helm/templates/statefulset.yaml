@@ -66,20 +66,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # These five are for a restart while the Kubernetes API is down.
+            # This allows a new cluster, and a restart while the Kubernetes API is down.
             - name: ETCD_INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: { name: {{ $name }}, key: members }
-            - name: ESKER_FENCE
-              valueFrom:
-                configMapKeyRef: { name: {{ $name }}-fence, key: recovery, optional: true }
-            - name: ESKER_ROSTER
-              valueFrom:
-                configMapKeyRef: { name: {{ $name }}-fence, key: roster, optional: true }
-            - name: ESKER_VOTERS
-              valueFrom:
-                configMapKeyRef: { name: {{ $name }}-fence, key: voters, optional: true }
-            - { name: ESKER_VOTERS_FILE, value: /tmp/voters.json }
             {{- $own := printf "%s://$(ETCD_NAME).%s" $scheme $domain }}
             {{- $settings := dict
               "data-dir" "/var/lib/esker/data"
@@ -112,7 +102,7 @@ spec:
             {{- end }}
             {{- range list "name" "data-dir" "cluster-spec" "initial-cluster" "initial-advertise-peer-urls" "force-new-cluster" }}
             {{- if hasKey $.Values.settings . }}
-              {{- fail (printf "settings.%s cannot be set: the chart decides who the members are. See replicas and survivor" .) }}
+              {{- fail (printf "settings.%s cannot be set: the chart decides who the members are. See replicas, and `esker recover`" .) }}
             {{- end }}
             {{- end }}
             {{- range $flag, $value := mergeOverwrite $settings .Values.settings }}

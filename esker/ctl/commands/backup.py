@@ -103,7 +103,7 @@ def backup() -> None:
 @click.option("--retention", type=Duration(), default="24h", help="how far back to keep [24h]")
 @click.option("--listen-metrics", default="", help="HOST:PORT to serve /metrics on")
 @click.option(
-    "--listen-restore", default="", help="HOST:PORT at which members with a cluster spec restore"
+    "--listen-restore", default="", help="HOST:PORT at which `esker recover` gets snapshots"
 )
 @until_interrupted
 def run(

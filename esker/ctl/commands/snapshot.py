@@ -16,6 +16,7 @@ from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.files.bootstrap import LEFT_BY_RESTORES, Directories
 from esker.node.files.etcd_files.convert import ConversionError, append_digest, to_etcd
 from esker.node.files.etcd_files.directory import DATABASE
+from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import (
     BUMP_MAX,
     SAFE_BUMP,
@@ -34,7 +35,6 @@ from esker.snapshots.files import (
     require_complete,
     summarize,
 )
-from esker.snapshots.ownership import inherit_owner
 from esker.units import human_bytes
 
 

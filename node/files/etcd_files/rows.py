@@ -11,7 +11,7 @@
     authUsers        name                       EtcdUser (protobuf)
     authRoles        name                       EtcdRole (protobuf)
     members          member ID in hex           EtcdMember (JSON)
-    eskerCluster     ancestor, root             eight bytes; see `node.apply.members.Members`
+    eskerCluster     origin, past, ancestor     as in `node.apply.schema`
     eskerQuotas      prefix                     PrefixQuotaRequest (protobuf)
 
 esker has the same tables, with differently encoded values (`node/apply/schema.py`,
@@ -47,10 +47,10 @@ from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
-from esker.node.apply.members import inherited_rows
 from esker.node.apply.prefix_quotas import PrefixQuota
 from esker.node.apply.schema import (
     ALARM,
+    ANCESTOR,
     AUTH,
     AUTH_ROLES,
     AUTH_STATE,
@@ -58,6 +58,8 @@ from esker.node.apply.schema import (
     CLUSTER,
     LEASE,
     MEMBERS,
+    ORIGIN,
+    PAST,
     PREFIX_QUOTAS,
     alarm_key,
     alarm_of,
@@ -236,7 +238,7 @@ def _members_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 
 def _ancestry(rows: Iterable[Row]) -> Iterator[Row]:
     """The rows are the same in both formats."""
-    yield from sorted(inherited_rows(dict(rows)).items())
+    yield from (row for row in rows if row[0] in (ANCESTOR, ORIGIN, PAST))
 
 
 def _is_peer_url(url: str) -> bool:

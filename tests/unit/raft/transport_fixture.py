@@ -163,7 +163,7 @@ class Roster:
     def told(self, description: bytes) -> None:
         pass
 
-    def was_removed(self) -> None:
+    def was_removed(self, description: bytes) -> None:
         self.own_removals += 1
 
     def observe(self, changed: Callable[[], None]) -> None:

@@ -16,14 +16,12 @@ from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.api.messages import DowngradeAction, DowngradeRequest, Member, MemberUpdateRequest
 from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.members import (
-    NOT_STARTED,
     ChangeKind,
     MemberChange,
     Members,
     decode_change,
     first_members,
     new_cluster_id,
-    new_origin,
 )
 from esker.node.apply.responses import MembersResponse
 from esker.node.replication.validate import check
@@ -143,27 +141,6 @@ def test_a_removed_id_never_returns_but_its_urls_may(
 def test_bytes_that_are_no_change(context: bytes) -> None:
     with pytest.raises(ValueError, match="malformed membership change"):
         decode_change(context)
-
-
-@pytest.mark.parametrize("delay", [0.002, 1])
-@pytest.mark.parametrize("now", [1_800_000_000.017, 1_800_000_000.9995])
-def test_a_later_origin_is_higher_whatever_its_random_bits(now: float, delay: float) -> None:
-    """Otherwise a copy that lends an address right after its restore can stop its original."""
-    earlier = new_origin(now, lambda limit: limit - 1)
-    assert earlier < new_origin(now + delay, lambda limit: 0)
-    assert earlier >> 31 == int(now), "stored origins have their seconds in these bits"
-
-
-def test_a_member_has_moved_until_it_publishes_itself_again(members: Members) -> None:
-    number, (old,), new = A_LEARNER.ID, A_LEARNER.peerURLs, "http://new:1"
-    moved = Member(number, peerURLs=[old, new])
-    members.publish(MemberAttributesRequest(number, "l", origin=5))
-    members.update(MemberUpdateRequest(number, moved.peerURLs))
-    assert members.started_at == {old: 5, new: NOT_STARTED}
-    assert members.has_moved(moved)
-    members.publish(MemberAttributesRequest(number, "l", origin=7))
-    assert members.started_at == {old: 7, new: 7}
-    assert not members.has_moved(moved)
 
 
 def test_the_version_is_the_lowest_of_the_started_members(

@@ -35,7 +35,7 @@ def start(*flags: str) -> None:
 
     async def run() -> None:
         opener = Opener(OsDisk(), open_backend, Wal, check_snapshot_file)
-        close(await open_data(load(flags, {}), opener, joining=None))
+        close(await open_data(load(flags, {}), opener, joining=None, origin=7))
 
     asyncio.run(run())
 
@@ -94,19 +94,11 @@ def test_restoring_an_etcd_snapshot(tmp_path: Path) -> None:
     start(f"--data-dir={tmp_path / 'new'}", "--initial-cluster-token=new")
 
 
-def test_snapshots_from_etcd_have_one_root_if_they_list_the_same_members(tmp_path: Path) -> None:
-    one, same, other = (
-        restored(unpack(name, tmp_path), tmp_path / f"{name}.esker")[1].root
-        for name in ("lock-3.6", "mixed-3.6", "patroni")
-    )
-    assert 0 != one == same != other
-
-
-def test_a_directory_that_has_not_run_passes_its_past_on(tmp_path: Path) -> None:
+def test_a_directory_that_has_not_run_passes_its_past_on(snapshot: str, tmp_path: Path) -> None:
     """As `backup replay` needs, which restores the directory once more."""
-    _, first = restored(unpack("lock-3.6", tmp_path), tmp_path / "first")
+    _, first = restored(Path(snapshot), tmp_path / "first")
     _, again = restored(tmp_path / "first/member/backend/00000001/data.mdb", tmp_path / "again")
-    assert (again.root, again.former_urls) == (first.root, first.former_urls)
+    assert again.past == first.past and list(first.past.origins) == [7]
 
 
 def test_bump_revision(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from esker.mvcc.backend import META
 from esker.mvcc.store import Store
 from esker.node.api.errors import CopyFailed
 from esker.node.api.status import UNKNOWN, ErrorStatus, status_of
-from esker.node.apply.schema import CLUSTER, ORIGIN, STARTED_AT, VERSIONS
+from esker.node.apply.schema import CLUSTER, ORIGIN, VERSIONS
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import Compactor
@@ -78,7 +78,7 @@ async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Ben
 
 async def test_hash_skips_rows_that_an_older_build_does_not_write(bench: Bench) -> None:
     hashes = []
-    for index, key in enumerate((ORIGIN, STARTED_AT, VERSIONS, b"another"), 1):
+    for index, key in enumerate((ORIGIN, b"startedAt", VERSIONS, b"another"), 1):
         bench.backend.put(CLUSTER, key, b"row")
         bench.backend.end_entries(index, 1)
         await bench.commit()

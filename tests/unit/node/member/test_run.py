@@ -19,7 +19,7 @@ from esker.node.member.shutdown import Shutdown
 
 @pytest.fixture(autouse=True)
 def found_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("esker.node.membership.decision.LISTEN_SECONDS", 0.0)
+    monkeypatch.setattr("esker.node.identity.decide.LISTEN_SECONDS", 0.0)
 
 
 def settings(path: Path, **flags: str) -> list[str]:

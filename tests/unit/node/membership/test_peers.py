@@ -10,7 +10,8 @@ from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.lineage import Lineage, Summary
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.files.bootstrap import MemberIdentity
-from esker.node.membership.peers import Description, Peers, read_description
+from esker.node.identity.facts import Description, read_description
+from esker.node.membership.peers import Peers
 from esker.raft.core.errors import Diverged
 from tests.memory_backend import MemoryBackend
 
@@ -46,6 +47,7 @@ class Stage:
             description=lambda: Description(self.applied, self.members.list(), origin),
             lineage=self.lineage,
             diverged=self.diverged.append,
+            told=print,
             removed_by_log=lambda: self.removed.append("log"),
             removed_by_peer=lambda: self.removed.append("peer"),
         )
@@ -150,7 +152,9 @@ def test_a_member_learns_of_its_own_removal() -> None:
     assert stage.removed == []
     stage.members.apply(MemberChange(2, ChangeKind.REMOVE, member(1)))
     assert (stage.known, stage.removed) == ({2}, ["log"])
-    stage.peers.was_removed()
+    stage.peers.was_removed(describe(20, member(2), origin=ORIGIN + 1))
+    assert stage.removed == ["log"], "another cluster has said so"
+    stage.peers.was_removed(describe(20, member(2), origin=ORIGIN))
     assert stage.removed == ["log", "peer"]
 
 
@@ -158,7 +162,7 @@ def test_malformed_descriptions() -> None:
     stage = Stage()
     stage.peers.learn(2, b"")
     assert stage.known == {2, 3}
-    for data in (b"\x80", b"\xc1", describe(20, member(2))[:-1]):
+    for data in (b"\x90", b"\xc1", describe(20, member(2))[:-1]):
         with pytest.raises(ValueError):
             stage.peers.learn(2, data)
 

@@ -1,0 +1,275 @@
+"""What a member tells its operator about a decision to wait or exit: the reason, and the way out.
+
+Text in backticks is a command that works as printed.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from esker.node.api.messages import Member
+from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import CHECK_VOLUMES, Directories
+from esker.node.identity.decide import Decision, Row, has_data
+from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Heard, Urls
+from esker.node.storage.damage import move_away_command
+from esker.raft.wal.disk import Disk
+
+
+class Advice(NamedTuple):
+    """`state` completes "waiting for ...", and anyone may see it. `text` is only for the log.
+
+    With `salvage`, the text continues with what can be saved from a damaged directory.
+    """
+
+    state: str
+    text: str
+    salvage: bool = False
+
+
+_RECOVER = "run `esker recover` beside the member with the most recent data"
+_ADD = "(once it runs, let it vote with member promote)"
+_NOT_REPAIRED = Advice(
+    "a repair",
+    "This member needs a fresh copy, and no leader has replaced it yet: {finding}. {check}"
+    " {seatless}A repair needs a quorum of the other members, so start them. If their data is lost"
+    f" too, {_RECOVER}.",
+    salvage=True,
+)
+_ADVICE = {
+    Row.LISTENING: Advice("its peers", ""),
+    Row.CHANGING: Advice("its data directory", "{finding}"),
+    Row.FORCE_REFUSED: Advice(
+        "",
+        "--force-new-cluster is set, but {obstacle}. The files are untouched. Restart this member"
+        " without the flag. If you do mean this one, stop the others first",
+    ),
+    Row.MISSING_VOTERS: Advice(
+        "the other members",
+        "The {cluster} has a seat for this member, but {missing}. This member may have run before"
+        " and been wiped, and then the only copy of some writes may be there. Start the other"
+        f" members. If their data is lost, {_RECOVER}",
+    ),
+    Row.NO_REPAIR: Advice("", "{finding}. {check} {not_repaired}", salvage=True),
+    Row.SEAT_USED: _NOT_REPAIRED,
+    Row.NO_SEAT: _NOT_REPAIRED,
+    Row.LISTED: Advice(
+        "its cluster to add it",
+        "This member is not part of {cluster}. Its leader adds the members in the cluster spec, one"
+        " at a time. If that takes long, check that the other members have a quorum, and the same"
+        " --cluster-spec",
+    ),
+    Row.REMOVED: Advice("", "This member was removed from the cluster. To add it again, {join}"),
+    Row.CLAIMED: Advice(
+        "a decision about a running cluster",
+        "{unborn}, and {cluster} is running at a listed peer, or has a member at this address."
+        " {check} To join it, {join}. To start another cluster here, stop all its members, or"
+        " remove this address from it and its members from --initial-cluster",
+    ),
+    Row.NOT_A_FOUNDER: Advice(
+        "its cluster",
+        "{unborn}, and no cluster responds at {peer_urls}. {check} Start the members that have the"
+        " data, or run `esker recover --snapshot FILE`. To start a new, EMPTY cluster, restart this"
+        " member with --initial-cluster and --initial-cluster-state=new",
+    ),
+    Row.MISSING_PEERS: Advice(
+        "the other initial members",
+        "{unborn}, and {missing}. A new or restored cluster starts once all its members are up,"
+        " with the same list and token, and either empty or restored from the same file. If there"
+        " was a cluster, bring back a member that has its data. To start without a member, leave it"
+        " out of --initial-cluster, also when you restore",
+    ),
+    Row.OTHER_FOUNDER: Advice(
+        "a peer to start the cluster",
+        "{unborn}. All members are up, and {founder} starts the cluster; see its log",
+    ),
+    Row.DUPLICATE: Advice(
+        "a directory of its own",
+        "{data_dir} is a copy of the directory of {seat}, which another process is running. To make"
+        " this a member of its own, give it its own name and URLs, and {join}",
+    ),
+    Row.FOREIGN: Advice(
+        "a directory of its own",
+        "{data_dir} belongs to {seat} of a cluster that has none of the members in"
+        " --initial-cluster. Check --data-dir. To join those members, run {move}. To serve this"
+        " directory, remove them from that flag",
+    ),
+}
+_ETCD_PEERS = Advice(
+    "the other members to switch from etcd",
+    "{unborn}. They stay untouched until all members run esker, and {missing}. Until then, you can"
+    " start etcd here again, and lose nothing. If a member is gone for good, start etcd on the"
+    " rest, and remove it with etcdctl. If they have no quorum, restart the one with the most"
+    " recent data with --force-new-cluster",
+)
+_SEALED = {
+    Cause.RECOVERY: "This member has stopped for a recovery. If it was interrupted, run it again.",
+    Cause.REPLACED: "This member's cluster was recovered or restored without it, as {seal}.",
+    Cause.RIVAL: "This member has given way to {seal}, which has its address or the same data.",
+    Cause.LOST_WRITES: (
+        "The cluster has lost writes, probably because a member was reset to an older copy of its"
+        " data: {seal}."
+    ),
+    Cause.UNKNOWN: "This member is sealed: {seal}.",
+}
+_WAYS_OUT = (
+    " {data_dir} may hold the only copy of some writes, so this member stays down. To give them up"
+    " and rejoin, {join}. To keep this history instead, run `esker recover` here or, once the other"
+    " cluster is stopped for good, {unseal}"
+)
+
+
+def advise(
+    config: NodeConfig,
+    disk: Disk,
+    facts: tuple[Flags, Files, Heard],
+    decision: Decision,
+    failures: Mapping[str, str],
+) -> Advice:
+    """Explain a decision to wait, offer an ID or exit. `failures` says why URLs are silent."""
+    (flags, files, _), seat = facts, decision.seat
+    home = decision.cluster.state if decision.cluster else None
+    advice = _ADVICE.get(decision.row)
+    if files.seal and (advice is None or decision.row is Row.NO_SEAT):
+        advice = Advice("a choice between two histories", _SEALED[files.seal.cause] + _WAYS_OUT)
+    elif files.state.etcd and decision.row is Row.MISSING_PEERS:
+        advice = _ETCD_PEERS
+    assert advice is not None, decision
+    move, is_empty = f"`{move_away_command(disk, config)}`", files.condition is Condition.EMPTY
+    join = _how_to_join(flags, home, decision.row, "" if is_empty else move)
+    obstacle = "another member still runs etcd"
+    if not has_data(files.state):
+        obstacle = "this member was removed from its cluster, or has no copy of its data yet"
+    elif home or seat:
+        obstacle = (
+            f"{_member(seat)} has more recent data" if seat else f"{name_of(home)} is running"
+        )
+    not_repaired = "If this member has peers, start them first, and it repairs itself."
+    if not flags.may_repair:
+        not_repaired = (
+            "It is not repaired, because --self-repair=false is set. If the other members have a"
+            f" quorum, remove that flag, or run {'' if is_empty else f'{move} and '}`eskerctl"
+            f" member replace {flags.name}` and start this member with the printed settings."
+        )
+    text = advice.text.format(
+        data_dir=config.data_dir,
+        unborn=f"{config.data_dir} has {_UNBORN.get(files.condition)}",
+        finding=finding_of(config, files, decision),
+        seal=files.seal.finding if files.seal else "",
+        check=_what_to_check(config, disk, is_empty=is_empty),
+        cluster=name_of(home),
+        seat=_member(seat) if seat else "",
+        seatless=f"The {name_of(home)} has no seat for these files; to join it, {join}. "
+        if home and not seat
+        else "",
+        peer_urls=", ".join(sorted(frozenset().union(*flags.peers.values()))) or "any URL",
+        missing="; ".join(_why_missing(facts, *peer, failures) for peer in decision.peers.items()),
+        founder=", ".join(decision.peers) or "a voter",
+        obstacle=obstacle,
+        not_repaired=not_repaired,
+        join=join,
+        move=move,
+        unseal=f"`{shlex.join(['rm', Directories.of(config).seal])}`",
+    )
+    return Advice(advice.state, text, advice.salvage and files.condition is Condition.DAMAGED)
+
+
+_UNBORN = {
+    Condition.EMPTY: "no data",
+    Condition.RESTORED: "just been restored",
+    Condition.ETCD: "etcd's files",
+}
+
+
+def _how_to_join(flags: Flags, home: Description | None, row: Row, move: str) -> str:
+    """`move` is the command that empties the data directory, unless it is empty."""
+    if flags.is_listed:
+        return (
+            f"run {move}, or give this member an empty volume" if move else "see its leader's log"
+        )
+    members = home.members if home else []
+    steps, settings = [move] if move else [], "its peers in --initial-cluster"
+    is_seated = home.member_at(flags.urls) if home else row is Row.SEALED
+    if not is_seated:
+        clients = [
+            url for m in members if flags.urls.isdisjoint(m.peerURLs) for url in m.clientURLs
+        ]
+        add = [
+            "eskerctl",
+            "member",
+            "add",
+            flags.name,
+            f"--peer-urls={','.join(sorted(flags.urls))}",
+        ]
+        endpoints = [f"--endpoints={','.join(clients)}"] if clients else []
+        steps.append(f"`{shlex.join([*add, '--learner', *endpoints])}` {_ADD}")
+        settings = "the printed settings"
+    run = f"run {' and '.join(steps)}, and " if steps else ""
+    return f"{run}restart this member with {settings}"
+
+
+def _what_to_check(config: NodeConfig, disk: Disk, *, is_empty: bool) -> str:
+    """The harmless explanations come first, because every other way out gives something up."""
+    if is_empty:
+        return "Check --data-dir, and that its volume is mounted."
+    other_wal = Directories.under(config.data_dir, "").wal
+    if config.wal_dir and disk.exists(other_wal):
+        return f"There is a WAL in {other_wal}, which --wal-dir overrides; check that flag."
+    return f"Its files are untouched. {CHECK_VOLUMES}."
+
+
+def finding_of(config: NodeConfig, files: Files, decision: Decision) -> str:
+    """Say why the member cannot use its data directory."""
+    own, data_dir = files.state, config.data_dir
+    if files.finding or files.condition is Condition.CHANGING:
+        return files.finding
+    if decision.peers:
+        return f"without {', '.join(decision.peers)}, it cannot tell whether its ID was used before"
+    if files.seal:
+        return f"{data_dir} is from before the cluster was recovered"
+    if files.condition is Condition.REMOVED:
+        return f"{data_dir} belongs to member {own.member:x}, which was removed or replaced"
+    if (member := own.get(own.member)) and member.name != config.name:
+        return f"{data_dir} is a copy of the directory of {_member(member)}"
+    if member:
+        return f"{data_dir} is a copy from when the cluster had one member"
+    if decision.seat:
+        return f"{_member(decision.seat)} has started before, but {data_dir} has no data"
+    return f"{data_dir} has no data"
+
+
+def _member(member: Member) -> str:
+    return f"member {member.ID:x} ({member.name or 'unstarted'} at {member.peerURLs[0]})"
+
+
+def name_of(cluster: Description | None) -> str:
+    """A decision that names no cluster is about etcd, which does not describe itself."""
+    if cluster is None:
+        return "an etcd cluster"
+    urls = ", ".join(member.peerURLs[0] for member in cluster.members)
+    return f"cluster {cluster.cluster:x} (with the peer URLs {urls})"
+
+
+def _why_missing(
+    facts: tuple[Flags, Files, Heard], name: str, urls: Urls, failures: Mapping[str, str]
+) -> str:
+    flags, files, heard = facts
+    state = heard.at(urls)
+    if name == flags.name:
+        own, new = files.state.member, ",".join(sorted(flags.urls))
+        return (
+            f"this process cannot be reached at {min(urls)}. Check --listen-peer-urls, DNS and the"
+            " peer certificate. If the address has changed, start etcd again, and run"
+            f" `eskerctl member update {own:x} --peer-urls={new}`"
+        )
+    if urls and state is None:
+        why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
+        silent = "still runs etcd or is down" if files.state.etcd else "does not respond"
+        return f"{name} {silent} ({why})"
+    if files.state.etcd:
+        return f"{name} runs esker, but without its files from etcd (see its log)"
+    if state and state.founds:
+        return f"{name} has another list, name or token"
+    return f"{name} has or had other files (see its log)"

@@ -1,0 +1,226 @@
+"""The steps that put a member into a cluster: its own new one, or one that it joins.
+
+Each leaves the files loaded, except for `Switch`. After a crash, the member decides again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import replace
+
+import msgspec
+
+from esker.node.api.messages import Member
+from esker.node.apply.members import Past, first_members, new_id
+from esker.node.files.bootstrap import (
+    STAGING,
+    BootstrapError,
+    Directories,
+    MemberIdentity,
+    open_data,
+    reopen_data,
+)
+from esker.node.identity.decide import Decision, Row, has_data
+from esker.node.identity.directory import DataDirectory
+from esker.node.identity.facts import Cause, Condition, Flags, Order, Seal
+from esker.raft.core.types import Entry, EntryType, Snapshot
+
+log = logging.getLogger("esker.bootstrap")
+
+
+async def found(
+    directory: DataDirectory,
+    listed: dict[str, tuple[str, ...]],
+    decision: Decision,
+    origin: int,
+) -> None:
+    """Give `origin` to restored files, or else write the initial state of the `listed` members."""
+    if directory.found.condition is Condition.RESTORED:
+        await _give_origin(directory, origin)
+        return
+    directory.lock()
+    config = replace(directory.config, initial_cluster=listed)
+    opened = await open_data(
+        config, directory.opener, joining=None, floor=decision.floor, origin=origin
+    )
+    await directory.load(opened)
+
+
+async def join(
+    directory: DataDirectory,
+    flags: Flags,
+    listed: dict[str, tuple[str, ...]],
+    decision: Decision,
+    finding: str,
+) -> None:
+    """Take the decision's seat. A member that has the cluster's initial state needs no copy."""
+    assert decision.cluster is not None and decision.seat is not None
+    files, home = directory.found, decision.cluster.state
+    ids = [each.ID for each in first_members(listed, flags.token) if flags.urls & {*each.peerURLs}]
+    is_founder = flags.may_found and (home.cluster, [decision.seat.ID]) == (flags.cluster_id, ids)
+    if (files.condition is Condition.RESTORED and not files.seal) or (
+        files.condition is Condition.EMPTY and is_founder
+    ):
+        await found(directory, listed, decision, home.origin)
+    else:
+        has_quorum = decision.row is Row.REPAIRED or decision.cluster.has_leader
+        directory.set_aside(finding, has_quorum=has_quorum)
+        own = _identity_in(decision)
+        log.info("joining", extra={"cluster": f"{home.cluster:x}", "member": f"{own.member_id:x}"})
+        config, opener = directory.config, directory.opener
+        await directory.load(await open_data(config, opener, joining=own, floor=decision.floor))
+
+
+def _identity_in(decision: Decision) -> MemberIdentity:
+    assert decision.cluster is not None and decision.seat is not None
+    home = decision.cluster.state
+    peers = [(member.ID, member.peerURLs) for member in home.members]
+    return MemberIdentity(
+        decision.seat.ID, home.cluster, home.token, peers, home.source, origin=home.origin
+    )
+
+
+async def force(directory: DataDirectory, flags: Flags, origin: int) -> None:
+    """--force-new-cluster. At another address than its own, the member becomes a mere copy."""
+    directory.seal(Seal(Cause.RECOVERY, origin=origin))
+    await _begin_alone(directory, flags, origin, Past(), (), is_recovery=False)
+
+
+async def recover(directory: DataDirectory, flags: Flags, order: Order) -> None:
+    """Carry out the last step of `esker recover`. The member is sealed for it."""
+    assert order.past is not None
+    if order.restores:
+        await _take_staged(directory)
+    if directory.loaded is None or not has_data(directory.found.state):
+        raise BootstrapError(f"cannot recover: {directory.config.data_dir} has no intact data")
+    seats = [
+        msgspec.structs.replace(seat, ID=new_id(seat.peerURLs, "", f"{order.origin:x}"))
+        for seat in order.seats
+    ]
+    await _begin_alone(directory, flags, order.origin, order.past, seats, is_recovery=True)
+
+
+def staged_paths(data_dir: str, wal_dir: str) -> tuple[str, str]:
+    """The data directory and the WAL directory of a snapshot that `esker recover` restores."""
+    return f"{data_dir}/{STAGING}", wal_dir and f"{wal_dir}/{STAGING}"
+
+
+async def _take_staged(directory: DataDirectory) -> None:
+    config, disk, final = directory.config, directory.opener.disk, directory.paths
+    staged = Directories.under(*staged_paths(config.data_dir, config.wal_dir))
+    if not disk.exists(staged.wal):
+        raise BootstrapError(f"cannot recover: there is no restored snapshot in {staged.member}")
+    directory.set_aside("`esker recover` has restored a snapshot", has_quorum=False)
+    directory.opener.hit("recovery.after_set_aside")
+    for source, target in ((staged.backend, final.backend), (staged.wal, final.wal)):
+        disk.rename(source, target)
+        disk.sync_dir(target.rpartition("/")[0])
+    await directory.examine()
+
+
+async def _begin_alone(
+    directory: DataDirectory,
+    flags: Flags,
+    origin: int,
+    past: Past,
+    seats: Sequence[Member],
+    *,
+    is_recovery: bool,
+) -> None:
+    """Make this member the only voter. It keeps its data, its ID and the cluster's ID.
+
+    Every entry takes effect, since any of them may have been acknowledged to a client. Only
+    unapplied membership changes are emptied, because they could add members back.
+    """
+    assert directory.loaded is not None
+    (opened, replica), own = directory.loaded, directory.found.state
+    members = replica.applier.members
+    member = members.get(own.member)
+    assert member is not None
+    end = {own.origin: opened.wal_state.position().last}
+    past = past.plus(own.past).plus(Past(end, sorted(own.urls)))
+    if flags.urls.isdisjoint(member.peerURLs):
+        member = msgspec.structs.replace(member, peerURLs=list(directory.config.own_peer_urls))
+        past = past if is_recovery else Past()
+    entries = [entry for entry in opened.wal_state.entries if entry.index > own.index]
+    if any(entry.type == EntryType.CONF_CHANGE for entry in entries):
+        opened.wal.append(None, list(map(_without_change, entries)), None, sync=True)
+    await _give_origin(directory, origin, (member, past, seats))
+    removed = ",".join(f"{each.ID:x}" for each in own.members if own.member != each.ID)
+    log.warning(
+        "forced a new one-member cluster", extra={"member": f"{own.member:x}", "removed": removed}
+    )
+
+
+def _without_change(entry: Entry) -> Entry:
+    is_change = entry.type == EntryType.CONF_CHANGE
+    return Entry(entry.term, entry.index, EntryType.NORMAL, b"") if is_change else entry
+
+
+async def _give_origin(
+    directory: DataDirectory,
+    origin: int,
+    alone: tuple[Member, Past, Sequence[Member]] | None = None,
+) -> None:
+    """The WAL gets it first, in a snapshot marker. The birth is complete with the database."""
+    assert directory.loaded is not None
+    (opened, replica), directory.loaded = directory.loaded, None
+    backend, applier, hit = opened.backend, replica.applier, directory.opener.hit
+    with closing(opened.wal):
+        index, term = backend.applied()
+        context = applier.lineage.encode_context(index, origin)
+        hard_state = opened.wal_state.hard_state
+        opened.wal.append(
+            hard_state._replace(commit=max(hard_state.commit, index)),
+            [],
+            Snapshot(index, term, applier.members.conf_state, context),
+            sync=True,
+        )
+    hit("recovery.after_wal")
+    if alone:
+        applier.members.keep_only(*alone)
+    applier.members.put_origin(origin)
+    backend.end_entries(index, term)
+    backend.close()  # This commits and syncs.
+    hit("recovery.before_unseal")
+    await directory.load(await reopen_data(directory.config, directory.opener))
+
+
+class Switch:
+    """Replaces etcd's files, in two steps with a decision in between. A conversion can take
+    minutes, during which the operator may have gone back to etcd on the other members.
+    """
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self._prepared: object = None
+
+    async def step(self, decision: Decision, origin: int) -> None:
+        """Prepare the new files or, if that is done, put them in place."""
+        adoption, etcd = self._directory.adoption, self._directory.etcd
+        assert etcd is not None
+        cluster, term = decision.cluster, decision.floor.term + 1
+        joining = _identity_in(decision) if cluster else None
+        if self._prepared == (id(etcd), joining, term):
+            adoption.commit()
+            await self._directory.examine()
+            return
+        if cluster and joining:
+            adoption.prepare_join(etcd, joining, cluster.state.members)
+        else:
+            log.info("converting etcd's database", extra={"file": etcd.database})
+            canceled = threading.Event()
+
+            def advance(done: int, left: int) -> None:
+                if canceled.is_set():
+                    raise InterruptedError
+
+            try:
+                await asyncio.to_thread(adoption.prepare_conversion, etcd, term, origin, advance)
+            finally:
+                canceled.set()
+        self._prepared = id(etcd), joining, term

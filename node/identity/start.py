@@ -1,0 +1,308 @@
+"""One start of a member: carries out what `decide` says, until the member may run, and afterwards.
+
+    look at the files ──► ask the peers ──► decide ── open, birth or join ──► run ──► restart
+            ▲                                 │ wait, offer an ID, or seal
+            └─────────────────────────────────┘
+
+The restart gives the next start a process without the threads, locks and maps of the old data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Coroutine
+from typing import Protocol
+
+import msgspec
+
+from esker.node.config.settings import NodeConfig
+from esker.node.config.validate import bootstrap_errors
+from esker.node.files.bootstrap import BootstrapError
+from esker.node.identity import birth
+from esker.node.identity.advice import Advice, advise, finding_of, name_of
+from esker.node.identity.decide import Action, Decision, Row, decide
+from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
+from esker.node.identity.facts import Cause, Condition, Files, Flags, Order, Seal
+from esker.node.identity.spec import SpecSource
+from esker.node.identity.survey import PROBE_SECONDS, PeerPorts, Survey
+from esker.node.storage.damage import damage_in
+from esker.node.storage.file_guard import FilesGone
+from esker.raft.core.errors import Diverged, EntriesLost
+
+log = logging.getLogger("esker.repair")
+
+_EARLY_POLL_SECONDS, _EARLY_SECONDS = 0.05, 2.0
+"""The members of a new cluster usually start together, and should find each other quickly."""
+DELETED_SECONDS = 5.0
+"""How long an operator who has deleted the data directory gets to put another in its place."""
+_CAUSES = {Row.REPLACED: Cause.REPLACED, Row.RIVAL: Cause.RIVAL, Row.LOST_WRITES: Cause.LOST_WRITES}
+
+
+class Memory(msgspec.Struct, frozen=True):
+    """What a member takes along when it restarts itself; see `DataDirectory` and `Heard`."""
+
+    had_files: bool = False
+    suspicion: str = ""
+    met: frozenset[str] = frozenset()
+
+
+class Restart(Exception):
+    """The member must start again."""
+
+    def __init__(self, reason: str, memory: Memory) -> None:
+        super().__init__(reason)
+        self.memory = memory
+
+
+class Refused(BootstrapError):
+    """The member exits because of this row of the table."""
+
+    def __init__(self, text: str, row: Row) -> None:
+        super().__init__(text)
+        self.row = row
+
+
+class ReportWait(Protocol):
+    async def __call__(self, state: str, advice: str, more: Callable[[], str] = str, /) -> None:
+        """See `node.member.waiting.Waiting.report`."""
+
+
+class Start:
+    """`draw()` returns a random, nonzero 63-bit number. `salvage()` blocks, and says what can be
+    saved from damaged files. `process` identifies this process to its peers.
+
+    `flags` are those of the last decision.
+    """
+
+    def __init__(
+        self,
+        directory: DataDirectory,
+        ports: PeerPorts,
+        source: SpecSource,
+        memory: Memory,
+        *,
+        report: ReportWait,
+        draw: Callable[[], int],
+        salvage: Callable[[], str],
+    ) -> None:
+        self._directory, self._config = directory, directory.config
+        self._ports, self._source = ports, source
+        self._report, self._draw, self._salvage = report, draw, salvage
+        self._now = asyncio.get_running_loop().time
+        self._switch = birth.Switch(directory)
+        self._offered_to = 0
+        directory.had_files, directory.suspicion = memory.had_files, memory.suspicion
+        self.flags, self.process = Flags.of(self._config), draw()
+        self.survey = Survey(ports, process=self.process, new_id=draw(), met=memory.met)
+
+    # -- before the member runs
+
+    async def run(self) -> Loaded:
+        """Return the files once the member may run on them. Raises BootstrapError and OSError."""
+        try:
+            # Listening also catches a wrong address in time. The first start persists every
+            # member's peer URLs, so fixing the flag afterwards would have no effect.
+            async with self.survey.answering(self._config.listen_peer_urls):
+                while not await self._step():
+                    pass
+        except PermissionError as error:
+            raise BootstrapError(_denied(self._config, error)) from error
+        return self._directory.begin_run()
+
+    async def _step(self) -> bool:
+        """Decide once, and act on it. Return whether the member may run."""
+        directory, survey = self._directory, self.survey
+        await directory.look()
+        began = self._now()
+        await self._ask(directory.found)
+        directory.notice_changes()
+        files = directory.found
+        if files.condition is not Condition.CHANGING and (order := survey.order):
+            survey.order = None
+            if await self._obey(order):
+                return True
+            files = directory.found
+        decision = decide(self.flags, files, survey.heard)
+        survey.announce(self.flags, files, decision)
+        match decision.action:
+            case Action.OPEN:
+                if self._config.force_new_cluster:
+                    log.warning("ignoring --force-new-cluster until a start without it")
+                return True
+            case Action.BIRTH | Action.JOIN if directory.etcd and not files.seal:
+                step = self._switch.step(decision, self._draw())
+                await self._work_on("the conversion of etcd's data", step)
+            case Action.BIRTH | Action.JOIN:
+                await self._begin(decision)
+                return True
+            case Action.SEAL:
+                self._seal(decision)
+            case Action.EXIT:
+                raise await self._refusal(files, decision)
+            case _:
+                await self._wait(files, decision, began)
+        return False
+
+    async def _ask(self, files: Files) -> None:
+        config, directory = self._config, self._directory
+        await self._source.poll()
+        spec = self._source.spec
+        # These flags were not validated if there was a directory, but it has turned out empty.
+        is_new = files.condition is Condition.EMPTY and not (spec or self.survey.heard.seconds)
+        if is_new and (errors := list(bootstrap_errors(config))):
+            raise BootstrapError(f"{config.data_dir} has no data, and {'; '.join(errors)}")
+        flags = Flags.of(config, spec.members if spec else None)
+        flags = flags._replace(force=directory.is_forced, had_files=directory.had_files)
+        self.flags = await self.survey.ask(flags, files.state)
+
+    async def _begin(self, decision: Decision) -> None:
+        directory, spec = self._directory, self._source.spec
+        listed = spec.members if spec else self._config.initial_cluster
+        home = decision.cluster.state.origin if decision.cluster else 0
+        if self._offered_to not in (0, home) and directory.found.condition is Condition.EMPTY:
+            log.warning("the cluster that this member belonged to is gone; joining a new one")
+        if decision.action is Action.JOIN:
+            finding = finding_of(self._config, directory.found, decision)
+            await birth.join(directory, self.flags, listed, decision, finding)
+        elif decision.row is Row.FORCED:
+            await birth.force(directory, self.flags, self._draw())
+        else:
+            await birth.found(directory, listed, decision, self._draw())
+
+    async def _obey(self, order: Order) -> bool:
+        """Return whether the member has been born anew."""
+        files = self._directory.found
+        if order.past is None:
+            self._agree_to(order, files)
+        elif files.seal and files.seal.origin == order.origin:
+            await self._work_on("a recovery", birth.recover(self._directory, self.flags, order))
+            return True
+        return False
+
+    def _agree_to(self, order: Order, files: Files) -> None:
+        if order.origin not in (files.state.origin, files.seal and files.seal.origin):
+            log.warning("stopping for `esker recover`", extra={"origin": f"{order.origin:x}"})
+            self._directory.seal(Seal(Cause.RECOVERY, origin=order.origin))
+
+    def _seal(self, decision: Decision) -> None:
+        cause = _CAUSES[decision.row]
+        other = name_of(decision.cluster.state if decision.cluster else None)
+        if cause is Cause.LOST_WRITES:
+            other = f"this member's log conflicts with that of {other}"
+        log.warning("sealing this member", extra={"cause": cause.value, "finding": other})
+        self._directory.seal(Seal(cause, other))
+
+    async def _wait(self, files: Files, decision: Decision, began: float) -> None:
+        if decision.row is Row.SEAT_USED and decision.cluster and not self._offered_to:
+            self._offered_to = decision.cluster.state.origin
+            finding = finding_of(self._config, files, decision)
+            log.warning("asking the cluster to replace this member", extra={"reason": finding})
+        advice = self._advise(files, decision)
+        await self._report(advice.state, advice.text, lambda: self._salvaged(advice))
+        is_early = self.survey.heard.seconds < _EARLY_SECONDS
+        pause = 0 if is_early else began + PROBE_SECONDS - self._now()
+        await asyncio.sleep(max(pause, _EARLY_POLL_SECONDS))
+
+    async def _work_on(self, state: str, work: Coroutine[None, None, None]) -> None:
+        """Take a long step. Keep reporting meanwhile, so that probes get a response."""
+        step = asyncio.create_task(work)
+        try:
+            while not step.done():
+                await self._report(state, "")
+                await asyncio.wait([step], timeout=PROBE_SECONDS)
+        finally:
+            step.cancel()
+        step.result()
+
+    def _advise(self, files: Files, decision: Decision) -> Advice:
+        facts, disk = (self.flags, files, self.survey.heard), self._directory.opener.disk
+        return advise(self._config, disk, facts, decision, self._ports.failures)
+
+    def _salvaged(self, advice: Advice) -> str:
+        return f" {self._salvage()}" if advice.salvage else ""
+
+    async def _refusal(self, files: Files, decision: Decision) -> Refused:
+        advice = self._advise(files, decision)
+        return Refused(advice.text + await asyncio.to_thread(self._salvaged, advice), decision.row)
+
+    # -- while it runs, and afterwards
+
+    def interrupt(self, files: Files, cause: Decision | Order) -> Exception | None:
+        """Return what ends the run, given what the member has heard. A seal is written first."""
+        try:
+            if isinstance(cause, Order):
+                if cause.past is not None or cause.origin == files.state.origin:
+                    return None
+                self._agree_to(cause, files)
+                return self._restart("a recovery has begun", files)
+            if cause.action is Action.SEAL:
+                self._seal(cause)
+        except OSError as error:
+            return error
+        met = cause.cluster.state.urls if cause.cluster else files.state.urls
+        return Restart("it has learned that it may not serve these files", Memory(True, met=met))
+
+    def _restart(self, reason: str, files: Files, suspicion: str = "") -> Restart:
+        return Restart(reason, Memory(True, suspicion, files.state.urls))
+
+    async def after_error(self, files: Files, error: Exception, *, may_restart: bool) -> None:
+        """Raise Restart if the next start can deal with what has stopped the member."""
+        directory, damage = self._directory, damage_in(error)
+        if isinstance(error, Diverged):
+            directory.seal(Seal(Cause.LOST_WRITES, str(error)))
+        elif isinstance(damage, EntriesLost):
+            directory.damaged.write_marker(str(damage))  # No check of the files can show that.
+        elif damage is None:
+            return
+        if not may_restart:
+            raise BootstrapError(f"{damage or error}. The next start checks the files again")
+        if isinstance(damage, FilesGone):
+            await self._wait_for_files(damage)
+            raise self._restart(str(damage), files) from error
+        raise self._restart(str(damage or error), files, str(damage or "")) from error
+
+    async def _wait_for_files(self, gone: FilesGone) -> None:
+        """The operator is probably putting other files there, so create nothing in the meantime."""
+        directory, deadline = self._directory, self._now() + DELETED_SECONDS
+        advice = gone_advice(gone.path, "was moved away") if gone.was_moved else ""
+        while not directory.notice_changes() or (
+            not directory.opener.disk.exists(gone.path)
+            and (gone.was_moved or self._now() < deadline)
+        ):
+            await self._report("its data directory", advice)
+            await asyncio.sleep(PROBE_SECONDS / 2)
+
+    async def after_removal(self, files: Files, *, has_served: bool) -> None:
+        """Raise Restart if the member has a place in the cluster, under another ID.
+
+        As in etcd, it is an error to start as a removed member, but not to be removed.
+        """
+        files = files._replace(condition=Condition.REMOVED)
+        await self._ask(files)
+        decision = decide(self.flags, files, self.survey.heard)
+        if decision.action is Action.EXIT:
+            refusal = await self._refusal(files, decision)
+            if not has_served:
+                raise refusal
+            log.warning(str(refusal))
+            return
+        finding = finding_of(self._config, files, decision)
+        if decision.action is Action.SEAL:
+            self._seal(decision)
+        else:
+            self._directory.damaged.write_marker(finding)
+        raise self._restart(finding, files)
+
+
+def _denied(config: NodeConfig, error: PermissionError) -> str:
+    """The error names the first file that was looked for, which may not even exist."""
+    path = os.path.abspath(error.filename or config.data_dir)
+    while not os.path.lexists(path):
+        path = os.path.dirname(path)
+    return (
+        f"{path}: {error.strerror}. It belongs to user {os.lstat(path).st_uid}, and this process"
+        f" runs as user {os.geteuid()}. Run it as the owner, or change the owner. Under kubeadm,"
+        " use the image that is built with --target kubeadm"
+    )

@@ -1,0 +1,210 @@
+"""The command `esker recover`: its arguments, its snapshot and its dialogue.
+
+The procedure is in `node.identity.recover`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import re
+import secrets
+import shutil
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from esker.node.config.load import ConfigError, load
+from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import BootstrapError
+from esker.node.files.ownership import inherit_owner
+from esker.node.files.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
+from esker.node.identity.birth import staged_paths
+from esker.node.identity.facts import Flags
+from esker.node.identity.recover import Party, Plan, Recovery, RecoveryError
+from esker.node.identity.spec import SpecSource, read_spec
+from esker.node.net.auto_tls import with_auto_tls
+from esker.node.net.peer_sockets import ResolvingSockets, peer_sockets
+from esker.node.net.tls import peer_dialer
+from esker.node.runtime import logs
+from esker.raft.net.discovery import Discovery
+from esker.truncation import digests
+
+UNIT_FILE = "/etc/esker/esker.env"
+CONNECT_SECONDS = 5.0
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        "esker recover",
+        usage="%(prog)s [--lost NAMES] [--snapshot PATH|URL] [--yes] [the member's flags]",
+        description="Rebuild a cluster that has lost its quorum from the member on this machine, or"
+        " take it back to a snapshot. All members must be running, except those in --lost. The"
+        " command shows its plan, and asks before it changes anything.",
+        epilog="It needs the member's own settings: the same flags or ETCD_* variables, or else"
+        f" those in {UNIT_FILE}.",
+        allow_abbrev=False,
+    )
+    add = parser.add_argument
+    add(
+        "--lost",
+        action="append",
+        default=[],
+        metavar="NAMES",
+        help="members to do without, as in n2,n3",
+    )
+    add(
+        "--snapshot",
+        default="",
+        metavar="PATH|URL",
+        help="restore it, and discard all later writes",
+    )
+    add("--env-file", default="", metavar="FILE", help="a file with the member's ETCD_* variables")
+    add("--yes", "-y", action="store_true", help="do not ask for confirmation")
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Return the exit status: 1 if the recovery has not happened, 2 for invalid settings."""
+    options, flags = _parser().parse_known_args(arguments)
+    lost = {name for each in options.lost for name in each.replace(",", " ").split()}
+    try:
+        config = load(flags, _environment(options.env_file, has_flags=bool(flags)))
+    except (ConfigError, OSError, UnicodeError) as error:
+        print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
+        return 2
+    try:
+        with _staging(config):
+            return asyncio.run(_recover(config, lost, options.snapshot, is_confirmed=options.yes))
+    except (RecoveryError, RestoreError, BootstrapError, OSError) as error:
+        print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
+    except KeyboardInterrupt:
+        print("esker recover: interrupted. If members have stopped, run it again", file=sys.stderr)
+    return 1
+
+
+def _environment(path: str, *, has_flags: bool) -> dict[str, str]:
+    """Add the variables of a systemd environment file."""
+    has_settings = has_flags or not {"ETCD_NAME", "ETCD_CONFIG_FILE"}.isdisjoint(os.environ)
+    if not path and (has_settings or not os.path.exists(UNIT_FILE)):
+        return dict(os.environ)
+    text = Path(path or UNIT_FILE).read_text(encoding="utf-8-sig").replace("\\\n", "")
+    lines = re.findall(
+        r"""(?m)^\s*(?:export )?(ETCD_\w+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*$""", text
+    )
+    if not lines:
+        raise ConfigError([f"{path or UNIT_FILE} has no line such as ETCD_NAME=n1"])
+    return {**os.environ, **{name: value for name, _, value in lines}}
+
+
+@contextmanager
+def _staging(config: NodeConfig) -> Iterator[None]:
+    """Delete the staged snapshot afterwards. A member that has taken it has left only folders."""
+    try:
+        yield
+    finally:
+        _discard(config)
+
+
+def _discard(config: NodeConfig) -> None:
+    for path in filter(os.path.isdir, staged_paths(config.data_dir, config.wal_dir)):
+        shutil.rmtree(path)
+
+
+async def _recover(config: NodeConfig, lost: set[str], snapshot: str, *, is_confirmed: bool) -> int:
+    config, source = with_auto_tls(config), SpecSource(config, read_spec)
+    await source.poll()
+    ports = Discovery(ResolvingSockets(peer_sockets(config), lambda: source.addresses))
+    flags = Flags.of(config, source.spec.members if source.spec else None)
+    recovery = Recovery(flags, ports, lambda line: print(line, flush=True))
+    plan = await recovery.plan(lost, restores=bool(snapshot))
+    if not plan.is_needed:
+        print("The cluster has a quorum, so there is nothing to recover.")
+        return 0
+    plan.check()
+    if snapshot:
+        if plan.keeper.has_data and not config.has_data:
+            raise RecoveryError(
+                f"the data of {config.name} is not in {config.data_dir}; give --data-dir"
+            )
+        revision = await _stage(config, snapshot, max(state.revision for state in plan.states))
+        print(f"Restore {snapshot} on {config.name}, with its revision bumped to {revision}.")
+        print("All writes since that snapshot are discarded.")
+    else:
+        print(f"Rebuild the cluster from the data of {config.name}.")
+    for party in plan.others:
+        print(f"  {party.name}: {_fate(plan, party)}")
+    if not is_confirmed and not _confirm():
+        raise RecoveryError("nothing has changed. To go ahead, answer yes, or add --yes")
+    done = await recovery.carry_out(plan, secrets.randbelow((1 << 63) - 1) + 1)
+    voters = [each.name for each in done.keeper.state.voters] if done.keeper.state else []
+    print(f"Recovered. Voting: {', '.join(sorted(voters))}")
+    if waiting := [party.name for party in done.others if party.name not in voters]:
+        print(f"Yet to rejoin: {', '.join(waiting)}. Each votes once it runs and has caught up.")
+    return 0
+
+
+def _fate(plan: Plan, party: Party) -> str:
+    if party.state is None:
+        return "is lost, with any writes that only it has. Keep it down until this has finished"
+    if not plan.restores and plan.loses_writes(party):
+        return f"LOSES the writes that {plan.keeper.name} lacks, and gets a fresh copy"
+    return (
+        "moves its files aside, and gets a fresh copy" if party.state.index else "gets a fresh copy"
+    )
+
+
+def _confirm() -> bool:
+    print("Go ahead? [yes/no] ", end="", flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+async def _stage(config: NodeConfig, snapshot: str, seen_revision: int) -> int:
+    """Build a one-member cluster beside the member's files, and return its revision."""
+    _discard(config)
+    data_dir, wal_dir = staged_paths(config.data_dir, config.wal_dir)
+    urls, path = config.own_peer_urls, snapshot
+    with inherit_owner(data_dir, wal_dir):
+        if snapshot.startswith(("http://", "https://")):
+            await _download(config, snapshot, path := os.path.join(data_dir, "snapshot.db"))
+        found = await asyncio.to_thread(digests, path)
+        if found is None or found[0] != found[1]:
+            raise RestoreError(f"{snapshot} is not a complete snapshot: it lacks a valid digest")
+        return await asyncio.to_thread(
+            restore_snapshot,
+            path,
+            name=config.name,
+            data_dir=data_dir,
+            wal_dir=wal_dir,
+            initial_cluster=",".join(f"{config.name}={url}" for url in urls),
+            initial_cluster_token=config.initial_cluster_token,
+            initial_advertise_peer_urls=",".join(urls),
+            bump_revision=SAFE_BUMP,  # Clients keep running through such a restore.
+            seen_revision=max(seen_revision, revision_by_clock()),
+        )
+
+
+async def _download(config: NodeConfig, url: str, path: str) -> None:
+    """With peer TLS, the server must have a certificate that is valid for this member's host."""
+    tls = peer_dialer(config) if url.startswith("https://") else None
+    host = urlsplit(config.own_peer_urls[0]).hostname if tls else None
+    os.makedirs(os.path.dirname(path), mode=0o700)
+    try:
+        async with (
+            aiohttp.ClientSession(
+                timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS)
+            ) as session,
+            session.get(url, ssl=tls.context() if tls else True, server_hostname=host) as response,
+        ):
+            if response.status != 200:
+                raise RestoreError(f"{url}: {(await response.text(errors='replace')).strip()}")
+            with await asyncio.to_thread(open, path, "wb") as file:
+                async for chunk in response.content.iter_any():
+                    file.write(chunk)
+    except aiohttp.ClientError as error:
+        raise RestoreError(f"{url}: {str(error) or type(error).__name__}") from error

@@ -1,0 +1,433 @@
+"""`esker recover`, --force-new-cluster and restores, and the old members that return afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from esker.node.api.messages import Member
+from esker.node.apply.members import ChangeKind
+from esker.node.identity.decide import Row
+from esker.node.identity.facts import Flags
+from esker.node.identity.recover import Recovery, RecoveryError
+from esker.node.runtime.failpoint import RECOVERY_FAILPOINTS
+from tests.simulation.scenario import is_sealed, until
+from tests.simulation.sim_backend import StateFile
+from tests.simulation.sim_discovery import SimDiscovery
+from tests.simulation.sim_network import peer_url
+from tests.simulation.site import FORCE, THREE, Site, recover, scenario, value_in
+
+pytestmark = pytest.mark.gate
+
+WAYS = pytest.mark.parametrize("how", ["recover", "recover --snapshot", "force", "restore"])
+
+
+async def go_alone(site: Site, name: str, how: str, snapshot: StateFile) -> None:
+    """Make a stopped member the only voter, while the others are down."""
+    if how == "restore":
+        await site.restore(snapshot, name)
+    elif how == "force":
+        site.start(name, FORCE)
+    else:
+        site.start(name)
+        await until(lambda: site[name].serving)
+        lost = " ".join(m.name for m in site[name].members.list() if m.name != name)
+        await recover(site[name], lost, snapshot if "snapshot" in how else None)
+        for number in site[name].members.conf_state.learners:
+            await site.remove(name, number)
+    await until(lambda: site[name].listening)
+
+
+# -- the command
+
+
+@pytest.mark.parametrize("others", ["wiped", "rotten"])
+@scenario
+async def test_the_survivor_rebuilds_the_cluster_once(site: Site, others: str) -> None:
+    await site.found()
+    number = site["m2"].number
+    await site.wipe("m1 m3") if others == "wiped" else await site.kill("m1 m3")
+    for name in ("m1", "m3") if others == "rotten" else ():
+        site.rot(name)
+    site.start("m1 m3")
+    await site.stay("m1 m3", Row.SEAT_USED)
+    with pytest.raises(RecoveryError, match="beside one of m2"):
+        await recover(site["m1"])
+    assert await recover(site["m2"])
+    await site.whole(THREE, "old")
+    origin = site["m2"].members.origin
+    await site.put(THREE, "new")
+    assert not await recover(site["m2"])
+    await site.kill(THREE)
+    site.start(THREE)
+    await site.whole(THREE, "new")
+    assert (site["m2"].number, site["m2"].members.origin) == (number, origin)
+
+
+@scenario
+async def test_a_silent_member_must_be_named(site: Site) -> None:
+    await site.found()
+    await site.kill("m2 m3")
+    for lost, error in (("", "--lost m2,m3"), ("m2", "from m3"), ("m2 m9", "names m9")):
+        with pytest.raises(RecoveryError, match=error):
+            await recover(site["m1"], lost)
+    assert site["m1"].lives == 1
+
+
+@pytest.mark.parametrize("then", ["the other is kept", "it is given up"])
+@scenario
+async def test_a_member_with_more_writes_must_be_named(site: Site, then: str) -> None:
+    five = f"{THREE} m4 m5"
+    await site.found(five)
+    await site.kill("m1")
+    await site.put("m2 m3 m4 m5", "new")
+    await site.kill("m2 m3 m4 m5")
+    site.start("m2")
+    await asyncio.sleep(3)
+    site.start("m1")
+    await asyncio.sleep(3)
+    with pytest.raises(RecoveryError, match="m2 has writes that m1 lacks"):
+        await recover(site["m1"], "m3 m4 m5")
+    assert not any(map(is_sealed, site.each(five)))
+    if then == "the other is kept":
+        await recover(site["m2"], "m3 m4 m5")
+    else:
+        await recover(site["m1"], "m2 m3 m4 m5")
+    await site.whole("m1 m2", "new" if then == "the other is kept" else "old")
+
+
+@scenario
+async def test_a_write_after_the_plan_is_not_lost(site: Site) -> None:
+    """The others take a write without m1 while the operator reads the plan."""
+    await site.found()
+    site.install("operator")
+    recovery = Recovery(Flags.of(site["m1"].config()), SimDiscovery(site["operator"]), print)
+    plan = await recovery.plan(["m3"], restores=False)
+    site.cut("m1", "m2 m3")
+    await site.put("m2 m3", "new")
+    with pytest.raises(RecoveryError, match="m2 has writes that m1 lacks"):
+        await recovery.carry_out(plan, 77)
+    await site.kill("m3")
+    site.cluster.network.heal()
+    await site.stay("m1 m2", Row.SEALED)
+    await recover(site["m2"], "m3")
+    await site.whole("m1 m2", "new")
+
+
+@pytest.mark.parametrize("fault", ["none", "rotten"])
+@scenario
+async def test_lost_members_rejoin_if_they_lose_nothing(site: Site, fault: str) -> None:
+    await site.found()
+    await site.kill(THREE)
+    site.start("m1")
+    await until(lambda: site["m1"].serving)
+    await recover(site["m1"], "m2 m3")
+    await site.put("m1", "new")
+    if fault == "rotten":
+        site.rot("m2")
+    site.start("m2 m3")
+    await site.whole(THREE, "new")
+
+
+@pytest.mark.parametrize("kept", ["recovered", "old"])
+@scenario
+async def test_lost_members_that_have_served_keep_their_files(site: Site, kept: str) -> None:
+    await site.found()
+    site.cut("m1", "m2 m3")
+    await asyncio.sleep(3)
+    await recover(site["m1"], "m2 m3")
+    await site.put("m1", "recovered")
+    await site.put("m2 m3", "old")
+    site.cluster.network.heal()
+    await site.stay("m2 m3", Row.SEALED)
+    await site.kill(THREE)
+    site.start("m2 m3")
+    await site.stay("m2 m3", Row.SEALED)
+    site.start("m1")
+    await site.whole("m1", "recovered")
+    keeper, lost = ("m1", "m2 m3") if kept == "recovered" else ("m2", "m1")
+    with pytest.raises(RecoveryError, match="has writes that"):
+        await recover(site[keeper])
+    await recover(site[keeper], lost)
+    await site.whole(THREE, kept)
+
+
+@pytest.mark.parametrize("members", ["healthy", "rotten", "empty", "of a new cluster"])
+@scenario
+async def test_a_snapshot_is_restored_and_that_is_undone(site: Site, members: str) -> None:
+    await site.found()
+    before = await site.snapshot()
+    await site.put(THREE, "new")
+    after = await site.snapshot()
+    if members != "healthy":
+        await site.kill(THREE) if members == "rotten" else await site.wipe(THREE)
+        for name in THREE.split() if members == "rotten" else ():
+            site.rot(name)
+        site.start(THREE, *["--initial-cluster-state=existing"] * (members == "empty"))
+        await asyncio.sleep(5)
+    for snapshot, value in ((before, "old"), (after, "new"), (before, "old")):
+        await recover(site["m2"], snapshot=snapshot)
+        await site.whole(THREE, value)
+
+
+@scenario
+async def test_a_member_that_has_missed_a_restore_keeps_its_files(site: Site) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.put(THREE, "new")
+    await site.kill("m3")
+    await recover(site["m1"], "m3", snapshot)
+    site.start("m3")
+    await site.stay("m3", Row.SEALED)
+    await site.wipe("m3")
+    site.start("m3")
+    await site.whole(THREE, "old")
+
+
+@scenario
+async def test_a_learner_stays_one_and_can_be_the_survivor(site: Site) -> None:
+    await site.found()
+    await site.add(THREE, "m4")
+    site.install("m4", f"{THREE} m4", "--initial-cluster-state=existing")
+    site.start("m4")
+    await until(lambda: site["m4"].listening)
+    await recover(site["m1"], snapshot=await site.snapshot())
+    await until(
+        lambda: site["m4"].listening and site["m4"].members.repair_of(site["m4"].number).count
+    )
+    await site.whole(THREE, "old")
+    await site.wipe(THREE)
+    await recover(site["m4"], THREE)
+    await site.whole("m4", "old")
+
+
+@scenario
+async def test_a_stranger_at_a_lost_member_s_address_is_not_stopped(site: Site) -> None:
+    await site.found()
+    await site.wipe("m2 m3")
+    await site.found("m3", "--initial-cluster-token=other")
+    with pytest.raises(RecoveryError, match="from m3"):
+        await recover(site["m1"], "m2")
+    await recover(site["m1"], "m2 m3")
+    await asyncio.sleep(10)
+    assert site["m3"].lives == 1 and site["m3"].listening
+
+
+@scenario
+async def test_an_unapplied_membership_change_is_dropped(site: Site) -> None:
+    await site.found()
+    leader = site.cluster.leader
+    others = " ".join(name for name in THREE.split() if name != leader.name)
+    site.cut(leader.name, others)
+    added = Member(7, peerURLs=[peer_url("m7")])
+    leader.spawn(lambda: leader.parts.member_changes._change(ChangeKind.ADD, added), print)
+    await site.wipe(others)
+    await recover(leader, others)
+    await site.put(leader.name, "new")
+    await site.whole(leader.name, "new")
+
+
+# -- crashes
+
+
+async def recover_despite_crashes(site: Site, snapshot: StateFile | None) -> None:
+    async def restart_all() -> None:
+        while True:
+            await asyncio.sleep(0.5)
+            for member in site.each(THREE):
+                if member.down:
+                    member.start()
+
+    restarting = asyncio.create_task(restart_all())
+    for _ in range(5):
+        with suppress(RecoveryError):
+            await recover(site["m1"], snapshot=snapshot)
+            break
+        await asyncio.sleep(3)
+    await site.whole(THREE, "old" if snapshot else "new")
+    restarting.cancel()
+
+
+async def lose_quorum(site: Site, *, restores: bool) -> StateFile | None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.put(THREE, "new")
+    await site.kill("m2 m3")
+    site.rot("m2")
+    await site.wipe("m3")
+    site.start("m2 m3")
+    await asyncio.sleep(3)
+    return snapshot if restores else None
+
+
+@pytest.mark.parametrize("restores", [False, True])
+@pytest.mark.parametrize("failpoint", RECOVERY_FAILPOINTS)
+@scenario
+async def test_a_crash_at_a_failpoint(site: Site, failpoint: str, restores: bool) -> None:
+    snapshot, keeper = await lose_quorum(site, restores=restores), site["m1"]
+
+    async def arm() -> None:
+        await until(lambda: keeper.lives == 2, 0.01)
+        keeper.kill_at = failpoint, 1
+
+    await asyncio.gather(arm(), recover_despite_crashes(site, snapshot))
+    assert keeper.lives > 2 or (failpoint == "recovery.after_set_aside" and not restores)
+
+
+@pytest.mark.parametrize("restores", [False, True])
+@pytest.mark.parametrize("victim", ["m1", "m2"])
+@pytest.mark.parametrize(
+    "operation", [pytest.param(n, marks=[pytest.mark.system] if n % 6 else []) for n in range(48)]
+)
+@scenario
+async def test_a_power_cut_at_any_write(
+    site: Site, victim: str, operation: int, restores: bool
+) -> None:
+    snapshot, disk = await lose_quorum(site, restores=restores), site[victim].disk
+    disk.cut_at = disk.operations + operation
+    await recover_despite_crashes(site, snapshot)
+
+
+@pytest.mark.parametrize("restores", [False, True])
+@pytest.mark.parametrize("seconds", [0.05, 0.3, 0.5, 0.7, 1.0, 1.5])
+@scenario
+async def test_an_interrupted_command_is_run_again(
+    site: Site, seconds: float, restores: bool
+) -> None:
+    snapshot = await lose_quorum(site, restores=restores)
+    with suppress(TimeoutError):
+        await asyncio.wait_for(recover(site["m1"], snapshot=snapshot), seconds)
+    await asyncio.sleep(5)
+    await recover_despite_crashes(site, snapshot)
+
+
+# -- the force flag
+
+
+@scenario
+async def test_the_flag_is_refused_beside_a_quorum_or_a_successor(site: Site) -> None:
+    await site.found()
+    await site.kill("m1")
+    site.start("m1", FORCE)
+    await site.stay("m1", Row.FORCE_REFUSED)
+    await site.kill("m2 m3")
+    site.start("m2", FORCE)
+    await site.whole("m2", "old")
+    site.start("m1", FORCE)
+    await site.stay("m1", Row.FORCE_REFUSED)
+
+
+@scenario
+async def test_a_flag_that_was_left_set_is_ignored_until_a_start_without_it(site: Site) -> None:
+    await site.found()
+    await site.wipe("m2 m3")
+    await site.kill("m1")
+    site.start("m1", FORCE)
+    await site.grow("m1", "m2 m3")
+    await site.kill(THREE)
+    site.start("m1", FORCE)
+    await asyncio.sleep(10)
+    site.start("m2 m3")
+    await site.whole(THREE, "old")
+    await site.kill(THREE)
+    site.start("m1")
+    await site.kill("m1")
+    site.start("m1", FORCE)
+    await site.whole("m1", "old")
+
+
+@scenario
+async def test_waiting_members_get_a_copy_once_they_are_added_again(site: Site) -> None:
+    await site.found()
+    await site.kill(THREE)
+    await site.wipe("m3")
+    site.rot("m2")
+    site.start("m2 m3")
+    site.start("m1", FORCE)
+    for name in ("m2", "m3"):
+        await site.add("m1", name, learner=False)
+        await until(lambda name=name: site[name].listening)
+    await site.whole(THREE, "old")
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("how", ["force", "restore"])
+@scenario
+async def test_members_that_go_alone_together_leave_one_cluster(
+    site: Site, how: str, seed: int
+) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.kill(THREE)
+    for name in THREE.split():
+        site.start(name, FORCE) if how == "force" else await site.restore(snapshot, name)
+    await asyncio.sleep(15)
+    assert [value_in(member) for member in site.each(THREE) if member.serving] == ["old"]
+
+
+# -- old members that return
+
+
+@WAYS
+@pytest.mark.parametrize("survivor", ["up", "down"])
+@scenario
+async def test_a_returning_majority_does_not_undo_it(site: Site, how: str, survivor: str) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.kill(THREE)
+    await go_alone(site, "m1", how, snapshot)
+    await site.grow("m1", "m4 m5")
+    if survivor == "down":
+        await site.kill("m1")
+    site.start("m2 m3")
+    await site.stay_sealed("m2 m3")
+    await site.put("m1 m4 m5", "new")
+
+
+@WAYS
+@pytest.mark.parametrize("size", [1, 2])
+@scenario
+async def test_members_that_were_recovered_apart_find_each_other(
+    site: Site, how: str, size: int
+) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.kill(THREE)
+    await go_alone(site, "m1", how, snapshot)
+    junior = "m1 m6" if size == 2 else "m1"
+    await site.grow("m1", junior[2:])
+    await site.kill(junior)
+    await go_alone(site, "m2", how, snapshot)
+    await site.grow("m2", "m4 m5")
+    site.start(junior)
+    await until(lambda: is_sealed(site["m1"]))
+    await site.put("m2 m4 m5", "new")
+    await site.whole("m2 m4 m5", "new")
+
+
+@scenario
+async def test_the_latest_restore_outlasts_all_earlier_clusters(site: Site) -> None:
+    await site.found()
+    for old, new in ((THREE, "m1 m4 m5"), ("m1 m4 m5", "m1 m6 m7")):
+        snapshot = await site.snapshot()
+        await site.kill(old)
+        await site.restore(snapshot, new)
+        await site.whole(new, "old")
+    site.start("m2 m3 m4 m5")
+    await site.stay("m2 m3 m4 m5", Row.SEALED)
+    await site.whole("m1 m6 m7", "old")
+
+
+@scenario
+async def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(site: Site) -> None:
+    await site.found("m1")
+    snapshot = await site.snapshot()
+    await site.grow("m1", "m2 m3")
+    await site.kill(THREE)
+    await site.restore(snapshot, "m1")
+    await site.put("m1", "new")
+    site.start("m2 m3")
+    await site.stay("m2 m3", Row.SEALED)
+    await site.whole("m1", "new")
