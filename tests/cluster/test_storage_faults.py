@@ -323,7 +323,7 @@ def test_the_scrub_finds_damage_in_a_row_that_nobody_reads(new_cluster: NewClust
     assert "Traceback" not in member.log()
 
 
-# Longer scenarios. test_self_repair.py has more.
+# Longer scenarios. simulation/test_identity.py has more.
 
 
 def test_repeated_repairs_back_off(new_cluster: NewCluster) -> None:

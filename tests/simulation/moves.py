@@ -55,7 +55,7 @@ async def go_back_before_authentication(operator: Operator) -> None:
     member = operator.random.choice(operator.team)
     await operator.stop(member)
     await operator.write()
-    await asyncio.sleep(3.0)  # The others agree without it; see "Why it is safe".
+    await asyncio.sleep(3.0)  # The others agree without it; see docs/decisions.md.
     if member.name in operator.before_auth:
         member.volume = operator.before_auth.pop(member.name)
     await _slow_copy(operator, member)
