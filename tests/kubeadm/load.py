@@ -80,10 +80,11 @@ class Load:
 
         wait_until("writes succeed", has_progressed, WAIT_SECONDS)
 
-    def time(self, wait: Callable[[], object]) -> None:
-        """Call `wait`, and report how long the scenario took to finish."""
+    def time(self, *steps: Callable[[], object]) -> None:
+        """Call each step, and report how long the scenario took to finish."""
         start = time.monotonic()
-        wait()
+        for step in steps:
+            step()
         self._duration = f"{time.monotonic() - start:.0f} s"
 
     def _verify(self) -> None:
