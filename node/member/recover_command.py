@@ -14,6 +14,7 @@ import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -37,6 +38,8 @@ from esker.truncation import digests
 
 UNIT_FILE = "/etc/esker/esker.env"
 CONNECT_SECONDS = 5.0
+DNS_PAUSES = [5.0] * 9
+"""Without TLS, the backup knows members by address, and DNS lags 30 s behind a new pod."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -171,7 +174,7 @@ async def _stage(config: NodeConfig, snapshot: str, seen_revision: int) -> int:
     urls, path = config.own_peer_urls, snapshot
     with inherit_owner(data_dir, wal_dir):
         if snapshot.startswith(("http://", "https://")):
-            await _download(config, snapshot, path := os.path.join(data_dir, "snapshot.db"))
+            await download(config, snapshot, path := os.path.join(data_dir, "snapshot.db"))
         found = await asyncio.to_thread(digests, path)
         if found is None or found[0] != found[1]:
             raise RestoreError(f"{snapshot} is not a complete snapshot: it lacks a valid digest")
@@ -189,20 +192,23 @@ async def _stage(config: NodeConfig, snapshot: str, seen_revision: int) -> int:
         )
 
 
-async def _download(config: NodeConfig, url: str, path: str) -> None:
+async def download(config: NodeConfig, url: str, path: str) -> None:
     """With peer TLS, the server must have a certificate that is valid for this member's host."""
     tls = peer_dialer(config) if url.startswith("https://") else None
     host = urlsplit(config.own_peer_urls[0]).hostname if tls else None
     os.makedirs(os.path.dirname(path), mode=0o700)
+    pauses, timeout = list(DNS_PAUSES), aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS)
     try:
-        async with (
-            aiohttp.ClientSession(
-                timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS)
-            ) as session,
-            session.get(url, ssl=tls.context() if tls else True, server_hostname=host) as response,
-        ):
-            if response.status != 200:
-                raise RestoreError(f"{url}: {(await response.text(errors='replace')).strip()}")
+        async with aiohttp.ClientSession(timeout=timeout) as session:
+            get = partial(
+                session.get, url, ssl=tls.context() if tls else True, server_hostname=host
+            )
+            while (response := await get()).status != 200:
+                refusal = f"{url}: {(await response.text(errors='replace')).strip()}"
+                if response.status != 403 or tls or not pauses:
+                    raise RestoreError(refusal)
+                print(f"{refusal}. Trying again, in case DNS is out of date", flush=True)
+                await asyncio.sleep(pauses.pop())
             with await asyncio.to_thread(open, path, "wb") as file:
                 async for chunk in response.content.iter_any():
                     file.write(chunk)

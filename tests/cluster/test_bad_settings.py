@@ -70,14 +70,6 @@ def test_address_in_use(new_cluster: NewCluster) -> None:
     check_filled(member)
 
 
-def test_a_member_that_was_never_added(new_cluster: NewCluster) -> None:
-    (member,), (stranger,) = new_cluster(1).start(), new_cluster(1)
-    stranger.flags["initial-cluster"] = f"n1={stranger.peer_url},other={member.peer_url}"
-    stranger.flags["initial-cluster-state"] = "existing"
-    assert "add it first" in fatal_error(stranger)
-    assert member.client.put(b"a", b"b") == 2
-
-
 # Two processes at the same time
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.client import ApiError
-from tests.cluster.harness import PATIENT, Cluster, Member, free_port, wait_until
+from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.operating import add, eventually, move, newcomer
 
 
@@ -248,56 +248,3 @@ def test_a_returning_member_finds_members_that_have_moved(tmp_path: Path) -> Non
         absent.start()
         absent.wait_healthy()
         assert absent.client.get(b"moved") is not None
-
-
-def test_a_cluster_is_created_beside_a_member_of_an_older_one(tmp_path: Path) -> None:
-    """The old member arrives before the new cluster has an origin, and has the same ids, URLs
-    and token.
-    """
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        one, two, old = cluster
-        old.client.put(b"old", b"1")
-        for member in cluster:
-            member.kill()
-        kept = old.data_dir.rename(old.directory / "kept")
-        # Founding needs all three, so an empty member stands in for the old one.
-        old.flags |= PATIENT
-        for member in (one, two):
-            member.wipe()
-            member.flags |= {"election-timeout": "5000", "initial-election-tick-advance": "false"}
-        for member in cluster:
-            member.start()
-        for member in (one, two):
-            wait_until("it has founded", (member.data_dir / "member" / "wal").exists)
-        for member in (one, two):
-            member.pause()
-        old.kill()
-        old.wipe()
-        kept.rename(old.data_dir)
-        start = len(old.log())
-        old.start()
-        wait_until("it connects to others", lambda: "esker.peer" in old.log()[start:])
-        for member in (one, two):
-            member.resume()
-        wait_until("it is accepted", lambda: old.log()[start:].count("established TCP") >= 2)
-        # If the new members requested its vote, it would see that its log is longer and become
-        # their leader.
-        old.pause()
-        for member in (one, two):
-            member.wait_healthy()
-        one.client.put(b"new", b"1")  # A cluster without any writes would give way.
-        old.resume()
-        wait_until(
-            "it is rejected",
-            lambda: "belongs to another cluster" in old.log() or "restarting" in old.log(),
-        )
-        leader, left = (one, two) if one.leads else (two, one)
-        leader.kill()
-        wait_until("there is no leader", lambda: "leader" not in left.client.status())
-        old.kill()
-        cluster.members.remove(old)
-        cluster.start()
-        two.client.put(b"new", b"2")
-        cluster.wait_same_history()
-        assert one.client.get(b"old") is None

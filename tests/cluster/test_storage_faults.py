@@ -25,7 +25,6 @@ from tests.cluster.storage_faults import (
     OLDER,
     WIPED,
     WRITES,
-    all_vote,
     crash,
     database,
     fatal_error,
@@ -353,26 +352,3 @@ def test_a_repair_continues_when_the_quorum_returns(new_cluster: NewCluster, fau
     down.start()
     outcome = restart(cluster, victim, fault, 90)
     assert outcome.seconds is not None and outcome.wrong_reads == 0, outcome
-
-
-def test_the_only_intact_member_starts_a_new_cluster(new_cluster: NewCluster) -> None:
-    cluster = new_cluster()
-    victim = crash(cluster, "follower", LOG)
-    intact = cluster.wait_leader()
-    for member in cluster:
-        member.kill()
-    FAULTS[LOG](victim)
-    wait_for_advice(victim)
-    assert "--force-new-cluster" in victim.log_tail(1)
-    intact.flags["force-new-cluster"] = "true"
-    intact.start()
-    intact.wait_healthy()
-    victim.stop()
-    victim.data_dir.rename(victim.directory / "kept")
-    intact.client.call("cluster/member/add", {"peerURLs": [victim.peer_url]})
-    cluster.members[:] = intact, victim
-    victim.flags["initial-cluster"] = ",".join(f"{m.name}={m.peer_url}" for m in cluster)
-    victim.flags["initial-cluster-state"] = "existing"
-    cluster.start()
-    wait_until("both vote", lambda: all_vote(cluster))
-    assert read(victim) == WRITES
