@@ -70,7 +70,7 @@ _ADVICE = {
     ),
     Row.NOT_A_FOUNDER: Advice(
         "its cluster",
-        "{unborn}, and no cluster responds at {peer_urls}. {check} Start the members that have the"
+        "{unborn}, and no cluster responds{peer_urls}. {check} Start the members that have the"
         " data, or run `esker recover --snapshot FILE`. To start a new, EMPTY cluster, restart this"
         " member with --initial-cluster and --initial-cluster-state=new",
     ),
@@ -153,6 +153,7 @@ def advise(
             f" quorum, remove that flag, or run {'' if is_empty else f'{move} and '}`eskerctl"
             f" member replace {flags.name}` and start this member with the printed settings."
         )
+    listed = ", ".join(sorted(frozenset().union(*flags.peers.values())))
     text = advice.text.format(
         data_dir=config.data_dir,
         unborn=f"{config.data_dir} has {_UNBORN.get(files.condition)}",
@@ -164,7 +165,7 @@ def advise(
         seatless=f"The {name_of(home)} has no seat for these files; to join it, {join}. "
         if home and not seat
         else "",
-        peer_urls=", ".join(sorted(frozenset().union(*flags.peers.values()))) or "any URL",
+        peer_urls=f" at {listed}" if listed else "",
         missing="; ".join(_why_missing(facts, *peer, failures) for peer in decision.peers.items()),
         founder=", ".join(decision.peers) or "a voter",
         obstacle=obstacle,

@@ -15,6 +15,7 @@ from esker.raft.wal.wal import SEGMENT_BYTES
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import run
 from tests.cluster.harness import Member, wait_until
+from tests.cluster.operating import says
 
 WITHOUT_LINUX = """
 import builtins, fcntl, os, socket
@@ -103,25 +104,29 @@ def test_the_wal_does_not_fill_its_volume(new_cluster: NewCluster) -> None:
     wait_until("old segments are deleted", lambda: 0 < len(list(wal.glob("*.wal"))) <= 3)
 
 
-@pytest.mark.parametrize("pattern", [".", "member/wal/*.wal", "member/backend/*/data.mdb"])
+@pytest.mark.parametrize("pattern", ["member/wal/*.wal", "member/backend/*/data.mdb"])
 def test_a_member_exits_when_its_data_is_deleted(new_cluster: NewCluster, pattern: str) -> None:
     member = new_cluster(1).start()[0]
     member.client.put(b"key", b"value")
-    if pattern == ".":
-        shutil.rmtree(member.data_dir)
-    else:
-        next(member.data_dir.glob(pattern)).unlink()
+    next(member.data_dir.glob(pattern)).unlink()
     assert member.wait_exit(30) == 1
     assert "was deleted or replaced while the member was running" in member.log()
 
 
-def test_a_member_exits_when_its_data_is_replaced(new_cluster: NewCluster) -> None:
+def test_a_wiped_lone_member_founds_no_empty_cluster(new_cluster: NewCluster) -> None:
+    member = new_cluster(1).start()[0]
+    shutil.rmtree(member.data_dir)
+    says(member, "To start a new, EMPTY cluster")
+
+
+def test_a_member_restarts_when_its_data_is_replaced(new_cluster: NewCluster) -> None:
     member = new_cluster(1).start()[0]
     member.pause()
     moved = member.data_dir.rename(member.directory / "moved")
     shutil.copytree(moved, member.data_dir)
     member.resume()
-    assert member.wait_exit(30) == 1
+    says(member, "restarting")
+    member.wait_healthy()
 
 
 def test_a_unix_socket_is_removed_on_shutdown(new_cluster: NewCluster, tmp_path: Path) -> None:
