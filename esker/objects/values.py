@@ -43,10 +43,6 @@ class Decoded(NamedTuple):
     data: Any
 
     @property
-    def has_fields(self) -> bool:
-        return self.format in ("kubernetes", "json")
-
-    @property
     def is_object(self) -> bool:
         return self.format == "kubernetes"
 

@@ -400,16 +400,12 @@ def test_the_converting_member_is_lost_before_it_sends_a_copy(
     assert has_color(cluster) and len(cluster[0].client.members()) == 2
 
 
-@pytest.mark.parametrize("has_wal_dir", [False, True])
 @pytest.mark.parametrize("failpoint", ADOPTION_FAILPOINTS)
-def test_a_restart_finishes_a_killed_adoption(
-    new_cluster: NewCluster, failpoint: str, has_wal_dir: bool
-) -> None:
+def test_a_restart_finishes_a_killed_adoption(new_cluster: NewCluster, failpoint: str) -> None:
     """One of the two members converts, and the other joins. Each hit is tried in turn."""
     for hit in count(1):
         cluster = new_cluster(2)
-        for member in cluster if has_wal_dir else ():
-            member.flags["wal-dir"] = str(member.directory / "wal")
+        cluster[0].flags["wal-dir"] = str(cluster[0].directory / "wal")
         started(cluster, ANY_ETCD)[0].client.put(b"color", b"red")
         kill(cluster)
         files = [digests(member.data_dir / "member") for member in cluster]

@@ -1,4 +1,8 @@
-"""Storage faults: repaired if the other members have a quorum, and explained if they do not."""
+"""Damage to real files: repaired if the other members have a quorum, and explained otherwise.
+
+`ERRORS` shows that every kind is found, and `CASES` what follows. simulation/test_identity.py has
+the longer scenarios.
+"""
 
 from __future__ import annotations
 
@@ -139,19 +143,13 @@ def case(
 
 CASES = [
     case(VALUE, "leader", repaired),
-    case("flipped bit in a key", "follower", repaired),
     case(LOG, "follower", repaired, "wal-dir"),
-    case("zeroed block in the database", "follower", repaired),
-    case("zeroed block in the log", "leader", repaired),
     case(TAIL, "follower", repaired),
-    case("truncated database", "leader", repaired),
     case("deleted database", "follower", repaired),
     case("deleted log", "leader", repaired, "lists only itself"),
     case(WIPED, "follower", repaired, gate=True),
     case(WIPED, "leader", repaired, "TLS"),
-    case(WIPED, "follower", repaired, "once joined"),
     case(OLDER, "leader", repaired),
-    case(LOG, "follower", replaced_by_hand),
     case(WIPED, "follower", replaced_by_hand),
     case(TAIL, "only member", exits),
     case(LOG, "only member", exits, "wal-dir"),
@@ -185,7 +183,6 @@ def test_storage_fault(
                 (member.stop if role == "only member" else member.kill)()
         victim.flags |= {
             "lists only itself": {"initial-cluster": f"{victim.name}={victim.peer_url}"},
-            "once joined": {"initial-cluster-state": "existing"},
             "force-new-cluster": {"force-new-cluster": "true"},
         }.get(setup, {})
         outcome(cluster, victim, fault)
@@ -320,35 +317,3 @@ def test_the_scrub_finds_damage_in_a_row_that_nobody_reads(new_cluster: NewClust
     assert member.wait_exit() == 1
     assert f"{damaged} is damaged: row" in member.log()
     assert "Traceback" not in member.log()
-
-
-# Longer scenarios. simulation/test_identity.py has more.
-
-
-def test_repeated_repairs_back_off(new_cluster: NewCluster) -> None:
-    cluster = new_cluster()
-    victim = crash(cluster, "follower", LOG)
-    repairs = 0
-    while "it was just repaired; waiting" not in "".join(member.log() for member in cluster):
-        victim.kill()
-        FAULTS["deleted log"](victim)
-        assert restart(cluster, victim, LOG, 90).seconds is not None
-        repairs += 1
-    kept = {path.suffix for path in victim.data_dir.glob("member/*.damaged-*")}
-    assert kept == {f".damaged-{repairs}"}
-    metric = f'esker_member_repairs_total{{peer="{victim.peer_url}"}}'
-    assert [member.client.metrics()[metric] for member in cluster] == [repairs] * 3
-
-
-@pytest.mark.parametrize("fault", [VALUE, WIPED])
-def test_a_repair_continues_when_the_quorum_returns(new_cluster: NewCluster, fault: str) -> None:
-    cluster = new_cluster()
-    victim = crash(cluster, "follower", fault)
-    down = cluster.wait_leader()
-    down.kill()
-    FAULTS[fault](victim)
-    wait_for_advice(victim)
-    assert victim.stop() == 0, "SIGTERM ends the wait"
-    down.start()
-    outcome = restart(cluster, victim, fault, 90)
-    assert outcome.seconds is not None and outcome.wrong_reads == 0, outcome

@@ -212,6 +212,34 @@ async def test_a_member_is_repaired(site: Site, fault: str, flags: str) -> None:
 
 
 @scenario
+async def test_repeated_repairs_back_off(site: Site) -> None:
+    await site.found()
+    now, ends = asyncio.get_running_loop().time, []
+    for _ in range(6):
+        await site.kill("m1")
+        site.rot("m1")
+        site.start("m1")
+        await site.whole(THREE, "old")
+        ends.append(now())
+    assert ends[-1] - ends[-2] > 30 > ends[1] - ends[0]
+    assert site["m2"].members.repair_of(site["m1"].number).count == 6
+    kept = {name.partition(".")[2] for name in site["m1"].disk.list("/m1/member")}
+    assert kept == {"", "damaged-6"}
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+@scenario
+async def test_a_repair_waits_for_a_quorum(site: Site, is_wiped: bool) -> None:
+    await site.found()
+    await site.kill("m1 m2")
+    await site.wipe("m1") if is_wiped else site.rot("m1")
+    site.start("m1")
+    await site.stay("m1", Row.SEAT_USED)
+    site.start("m2")
+    await site.whole(THREE, "old")
+
+
+@scenario
 async def test_a_copy_from_before_the_growth_waits_for_a_quorum(site: Site) -> None:
     await site.found("m1")
     await site.snapshot()

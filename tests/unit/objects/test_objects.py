@@ -177,7 +177,7 @@ def nested(depth: int) -> bytes:
     ids=range(11),
 )
 def test_hostile_values_are_opaque(value: bytes) -> None:
-    assert not decode(value).has_fields
+    assert decode(value).format not in ("kubernetes", "json")
 
 
 def test_cbor_tags_are_not_interpreted() -> None:

@@ -7,15 +7,19 @@ import os
 import shutil
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from esker.mvcc.lmdb.checksums import unseal
 from esker.mvcc.state import NEVER_COMPACTED
 from esker.mvcc.store import Store
-from esker.node.apply.members import Members
+from esker.node.apply.members import Members, Past
+from esker.node.apply.schema import CLUSTER as ROWS
+from esker.node.apply.schema import PAST
 from esker.node.config.load import load
 from esker.node.files.bootstrap import Opener, check_snapshot_file, open_data
 from esker.node.files.etcd_files.convert import to_etcd
-from esker.node.files.restore import restore_snapshot
+from esker.node.files.restore import copy_database, open_tables, restore_snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 from tests.etcd_snapshots import unpack
@@ -92,6 +96,17 @@ def test_restoring_an_etcd_snapshot(tmp_path: Path) -> None:
     assert (store.current_rev, store.compact_rev, len(store.index.live)) == (724, 200, 182)
     assert len(set(store.leases.values())) == 5
     start(f"--data-dir={tmp_path / 'new'}", "--initial-cluster-token=new")
+
+
+def test_snapshots_from_etcd_have_one_past_if_they_list_the_same_members(tmp_path: Path) -> None:
+    def past(name: str) -> object:
+        backend = str(tmp_path / name / "member/backend")
+        copy_database(str(unpack(name, tmp_path)), backend, lambda done, left: None)
+        with open_tables(backend) as (environment, tables), environment.begin() as txn:
+            row = unseal(ROWS, PAST, txn.get(PAST, db=tables[ROWS]))
+        return msgspec.msgpack.decode(row, type=Past).origins
+
+    assert {} != past("lock-3.6") == past("mixed-3.6") != past("patroni")
 
 
 def test_a_directory_that_has_not_run_passes_its_past_on(snapshot: str, tmp_path: Path) -> None:
