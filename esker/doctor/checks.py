@@ -150,7 +150,7 @@ def _repairs(members: Members) -> Iterator[Problem]:
         yield Problem(
             Check.MEMBER_WAITING,
             Severity.WARNING,
-            f"{_count(waiting)} running, but waiting for usable data, and serving no clients.",
+            f"{_count(waiting)} running, but waiting, and serving no clients.",
             "Read the log there: it says what is missing, and what to do.",
             _endpoints(waiting),
         )

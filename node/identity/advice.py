@@ -63,7 +63,7 @@ _ADVICE = {
     ),
     Row.REMOVED: Advice("", "This member was removed from the cluster. To add it again, {join}"),
     Row.CLAIMED: Advice(
-        "a decision about a running cluster",
+        "a place in a running cluster",
         "{unborn}, and {cluster} is running at a listed peer, or has a member at this address."
         " {check} To join it, {join}. To start another cluster here, stop all its members, or"
         " remove this address from it and its members from --initial-cluster",
@@ -116,8 +116,8 @@ _SEALED = {
 }
 _WAYS_OUT = (
     " {data_dir} may hold the only copy of some writes, so this member stays down. To give them up"
-    " and rejoin, {join}. To keep this history instead, run `esker recover` here or, once the other"
-    " cluster is stopped for good, {unseal}"
+    " and rejoin, {join}. To keep this history instead, run `esker recover` here, and name the"
+    " other members in --lost"
 )
 
 
@@ -172,7 +172,6 @@ def advise(
         not_repaired=not_repaired,
         join=join,
         move=move,
-        unseal=f"`{shlex.join(['rm', Directories.of(config).seal])}`",
     )
     return Advice(advice.state, text, advice.salvage and files.condition is Condition.DAMAGED)
 
@@ -207,6 +206,8 @@ def _how_to_join(flags: Flags, home: Description | None, row: Row, move: str) ->
         endpoints = [f"--endpoints={','.join(clients)}"] if clients else []
         steps.append(f"`{shlex.join([*add, '--learner', *endpoints])}` {_ADD}")
         settings = "the printed settings"
+    elif flags.peers and move:
+        return f"run {move}"
     run = f"run {' and '.join(steps)}, and " if steps else ""
     return f"{run}restart this member with {settings}"
 
@@ -219,6 +220,21 @@ def _what_to_check(config: NodeConfig, disk: Disk, *, is_empty: bool) -> str:
     if config.wal_dir and disk.exists(other_wal):
         return f"There is a WAL in {other_wal}, which --wal-dir overrides; check that flag."
     return f"Its files are untouched. {CHECK_VOLUMES}."
+
+
+def opening_warning(flags: Flags, own: Description) -> str:
+    """What may keep a member with intact files from hearing its peers, or ""."""
+    seat = own.get(own.member)
+    if seat is None or len(own.members) == 1 or flags.urls.intersection(seat.peerURLs):
+        return ""
+    return (
+        f"its peers know this member as {_member(seat)}, where it does not hear itself. If it has"
+        f" moved, run `{_update_command(flags, own)}`"
+    )
+
+
+def _update_command(flags: Flags, own: Description) -> str:
+    return f"eskerctl member update {own.member:x} --peer-urls={','.join(sorted(flags.urls))}"
 
 
 def finding_of(config: NodeConfig, files: Files, decision: Decision) -> str:
@@ -258,12 +274,12 @@ def _why_missing(
 ) -> str:
     flags, files, heard = facts
     state = heard.at(urls)
+    name = next((each for each, listed in flags.peers.items() if listed & urls), name)
     if name == flags.name:
-        own, new = files.state.member, ",".join(sorted(flags.urls))
         return (
             f"this process cannot be reached at {min(urls)}. Check --listen-peer-urls, DNS and the"
             " peer certificate. If the address has changed, start etcd again, and run"
-            f" `eskerctl member update {own:x} --peer-urls={new}`"
+            f" `{_update_command(flags, files.state)}`"
         )
     if urls and state is None:
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))

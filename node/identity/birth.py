@@ -17,7 +17,6 @@ import msgspec
 from esker.node.api.messages import Member
 from esker.node.apply.members import Past, first_members, new_id
 from esker.node.files.bootstrap import (
-    STAGING,
     BootstrapError,
     Directories,
     MemberIdentity,
@@ -25,7 +24,7 @@ from esker.node.files.bootstrap import (
     reopen_data,
 )
 from esker.node.identity.decide import Decision, Row, has_data
-from esker.node.identity.directory import DataDirectory
+from esker.node.identity.directory import DataDirectory, staged_paths
 from esker.node.identity.facts import Cause, Condition, Flags, Order, Seal
 from esker.raft.core.types import Entry, EntryType, Snapshot
 
@@ -94,7 +93,7 @@ async def recover(directory: DataDirectory, flags: Flags, order: Order) -> None:
     """Carry out the last step of `esker recover`. The member is sealed for it."""
     assert order.past is not None
     if order.restores:
-        await _take_staged(directory)
+        await _take_staged(directory, order.origin)
     if directory.loaded is None or not has_data(directory.found.state):
         raise BootstrapError(f"cannot recover: {directory.config.data_dir} has no intact data")
     seats = [
@@ -104,15 +103,10 @@ async def recover(directory: DataDirectory, flags: Flags, order: Order) -> None:
     await _begin_alone(directory, flags, order.origin, order.past, seats, is_recovery=True)
 
 
-def staged_paths(data_dir: str, wal_dir: str) -> tuple[str, str]:
-    """The data directory and the WAL directory of a snapshot that `esker recover` restores."""
-    return f"{data_dir}/{STAGING}", wal_dir and f"{wal_dir}/{STAGING}"
-
-
-async def _take_staged(directory: DataDirectory) -> None:
+async def _take_staged(directory: DataDirectory, origin: int) -> None:
     config, disk, final = directory.config, directory.opener.disk, directory.paths
-    staged = Directories.under(*staged_paths(config.data_dir, config.wal_dir))
-    if not disk.exists(staged.wal):
+    staged = Directories.under(*staged_paths(config, str(origin)))
+    if origin not in directory.staged():
         raise BootstrapError(f"cannot recover: there is no restored snapshot in {staged.member}")
     directory.set_aside("`esker recover` has restored a snapshot", has_quorum=False)
     directory.opener.hit("recovery.after_set_aside")

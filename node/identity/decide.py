@@ -98,7 +98,7 @@ def decide(flags: Flags, files: Files, heard: Heard) -> Decision:
     own, condition = files.state, files.condition
     if condition is Condition.CHANGING:
         return Decision(Row.CHANGING)
-    clusters = [each for each in heard.clusters() if _concerns(flags, own, each)]
+    clusters = [each for each in heard.clusters() if concerns(flags, own, each)]
     successor = next((each for each in clusters if _succeeds(flags, files, each.state)), None)
     home = successor or next((each for each in clusters if _is_own(flags, own, each)), None)
     if flags.force and condition in (Condition.INTACT, Condition.ETCD):
@@ -146,15 +146,10 @@ def _is_listed(flags: Flags, cluster: Cluster) -> bool:
     return any(urls & cluster.heard_at for urls in flags.peers.values())
 
 
-def _are_kin(one: Description, other: Description) -> bool:
-    """Whether one cluster replaces the other, or both replace the same."""
-    return bool({one.origin, *one.past.origins} & {other.origin, *other.past.origins} - {0})
-
-
-def _concerns(flags: Flags, own: Description, cluster: Cluster) -> bool:
+def concerns(flags: Flags, own: Description, cluster: Cluster) -> bool:
     """A seat alone proves nothing: a cluster may list a dead member whose address was reused."""
     theirs = cluster.state
-    if _is_listed(flags, cluster) or _are_kin(own, theirs):
+    if _is_listed(flags, cluster) or own.is_kin(theirs):
         return True
     if theirs.cluster == (own.cluster or flags.cluster_id):
         return True
@@ -402,7 +397,7 @@ def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:
     theirs = other.state
     if theirs.origin in own.past.origins or own.origin in theirs.past.origins:
         return False
-    if len(theirs.members) == 1 and not _are_kin(own, theirs):
+    if len(theirs.members) == 1 and not own.is_kin(theirs):
         return False  # Two lone members with the default peer URL are no rivals.
     seats = [flags.urls if own.member == each.ID else each.peerURLs for each in own.voters]
     taken = [theirs.member_at(urls) for urls in seats]
@@ -414,7 +409,7 @@ def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:
     def rank(state: Description) -> tuple[int, int, int]:
         return len(state.voters), len(state.members), state.origin
 
-    is_kin = _are_kin(own, theirs) or (is_same_id and any(taken))
+    is_kin = own.is_kin(theirs) or (is_same_id and any(taken))
     return is_kin and other.has_leader and rank(theirs) > rank(own)
 
 

@@ -3,6 +3,7 @@
 member/DIVERGED    the seal, as JSON. Any other content seals too
 member/DAMAGED     see `node.storage.damage`
 member/FORCED      the member has run with --force-new-cluster, and never without it since
+recovering/ORIGIN  a snapshot that `esker recover` has restored, until the member takes it
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import (
     BUILDING,
     FIRST_INDEX,
+    STAGING,
     Directories,
     MemberIdentity,
     Opened,
@@ -242,6 +244,13 @@ class DataDirectory:
             past=self._replaced.plus(members.past),
         )
 
+    def staged(self) -> list[int]:
+        """The origins for which there is a complete snapshot; see `staged_paths`."""
+        disk, root = self._disk, os.path.join(self.config.data_dir, STAGING)
+        origins = map(int, filter(str.isdecimal, disk.list(root) if disk.exists(root) else ()))
+        paths = {n: Directories.under(*staged_paths(self.config, str(n))) for n in origins}
+        return [n for n, at in paths.items() if disk.exists(at.wal) and disk.exists(at.backend)]
+
     # -- the notes beside the files
 
     def _note(self, name: str) -> str:
@@ -327,6 +336,12 @@ class DataDirectory:
         lock, self._lock, self.etcd = self._lock, None, None
         if lock is not None:
             lock.close()
+
+
+def staged_paths(config: NodeConfig, origin: str) -> tuple[str, str]:
+    """The data directory and the WAL directory in which `esker recover` restores a snapshot."""
+    data_dir, wal_dir = config.data_dir, config.wal_dir
+    return f"{data_dir}/{STAGING}/{origin}", wal_dir and f"{wal_dir}/{STAGING}/{origin}"
 
 
 def gone_advice(path: str, what: str) -> str:

@@ -115,6 +115,9 @@ class Description(msgspec.Struct):
     - `etcd`: its directory still has etcd's files, which have come this far.
     - `unlisted`: the IDs of the members that its cluster spec does not list.
     - `sealed_for`: None unless it is sealed; see `Seal.origin`.
+    - `is_busy`: it has not examined its files yet, or they are changing.
+    - `around`: if it waits, the members that it hears of, and without IDs those in its flags.
+    - `staged`: the origins for which `esker recover` has put a snapshot beside its files.
     - `version`: its protocol version. Version 3 does not send this field, or the later ones.
     """
 
@@ -147,6 +150,9 @@ class Description(msgspec.Struct):
     is_founder: bool = False
     sealed_for: int | None = None
     order: Order | None = None
+    is_busy: bool = False
+    around: list[Member] = []
+    staged: list[int] = []
 
     @property
     def urls(self) -> Urls:
@@ -180,6 +186,10 @@ class Description(msgspec.Struct):
         has_origins = self.origin and other.origin
         return self.cluster == other.cluster and (not has_origins or self.origin == other.origin)
 
+    def is_kin(self, other: Description) -> bool:
+        """Whether these have one origin, or one replaces the other, or both replace the same."""
+        return bool({self.origin, *self.past.origins} & {other.origin, *other.past.origins} - {0})
+
     def contains(self, other: Description) -> bool:
         """Whether this log has every committed entry of `other`, by the rule of Raft elections."""
         end = self.past.origins.get(other.origin)
@@ -204,7 +214,8 @@ def read_description(data: bytes) -> Description:
         return Description(cluster=cluster, member=member, is_damaged=True, etcd=RUNS_ETCD)
     try:
         state = _DECODE(data)
-        for seat in (*state.members, *state.seats, *(state.order.seats if state.order else ())):
+        ordered = state.order.seats if state.order else []
+        for seat in (*state.members, *state.seats, *state.around, *ordered):
             check_peer_urls(seat.peerURLs)
     except (RecursionError, ApplyError) as error:
         raise ValueError(f"sent an invalid description: {error!r}") from error
@@ -317,6 +328,10 @@ def _merged(reports: Sequence[Report]) -> Cluster:
     urls = urls_of(member for member in newest.members if member.ID in senders)
     has_leader = any(report.state.has_leader for report in reports)
     return Cluster(newest, has_leader, urls.union(report.url for report in reports))
+
+
+def as_seats(peers: Mapping[str, Urls]) -> list[Member]:
+    return [Member(0, name, sorted(urls)) for name, urls in peers.items()]
 
 
 def by_name(members: Iterable[Member]) -> dict[str, Urls]:

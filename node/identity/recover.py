@@ -2,7 +2,7 @@
 
     1. plan   Ask every member. Refuse to lose data that the operator has not named.
     2. seal   Each member stops Raft, and durably agrees to the new origin.
-    3. check  Repeat the first step, now that the logs are frozen.
+    3. check  Ask again, now that the logs are frozen. Every seal must still be this recovery's.
     4. birth  The member to keep becomes the only voter. Self-repair fills the other seats.
 
 Nothing but the seals is stored about it, so it happens once, and after a crash it is run again.
@@ -19,13 +19,24 @@ from msgspec.structs import replace
 from esker.node.api.messages import Member
 from esker.node.apply.members import Past, urls_of
 from esker.node.identity.decide import has_data
-from esker.node.identity.facts import Description, Flags, Heard, Order, are_different_tokens
+from esker.node.identity.facts import (
+    Description,
+    Flags,
+    Heard,
+    Order,
+    Report,
+    are_different_tokens,
+    as_seats,
+)
 from esker.node.identity.survey import PeerPorts, ask
 
 FIRST_VERSION = 4
 """The protocol version in which members began to take orders."""
 STEP_SECONDS = 600.0
 """How long a member may take for a step. It verifies its whole database when it restarts."""
+SILENT_SECONDS = 30.0
+"""How long it may be silent meanwhile."""
+SETTLE_SECONDS = 10.0
 REJOIN_SECONDS = 15.0
 _POLL_SECONDS = 0.2
 
@@ -65,22 +76,28 @@ class Plan(NamedTuple):
     def is_needed(self) -> bool:
         """Whether there is a snapshot to restore, no quorum, or a member that is kept out."""
         own = self.states[0]
-        running = {
-            each.member for each in self.states if each.members and own.is_same_cluster(each)
-        }
-        has_quorum = sum(voter.ID in running for voter in own.voters) > len(own.voters) // 2
+        peers = [each for each in self.states if own.is_same_cluster(each)]
+        running = {each.member for each in peers if each.members}
+        voters = max(peers, key=lambda each: each.index).voters
+        has_quorum = sum(voter.ID in running for voter in voters) > len(voters) // 2
         is_kept_out = any(each.sealed_for not in (None, own.origin) for each in self.states)
         return self.restores or is_kept_out or not has_quorum
 
     def loses_writes(self, party: Party) -> bool:
-        """Whether `party` has intact data that the keeper's log lacks."""
-        return (
-            party.has_data and party.state is not None and not self.states[0].contains(party.state)
-        )
+        """Whether `party` has writes that the keeper lacks, and that no restore is meant to undo.
+
+        A damaged member's count too, as far as they can be read.
+        """
+        own, state = self.states[0], party.state
+        if state is None or not (party.has_data or state.lineage.index):
+            return False
+        return _is_stranger(own, state) if self.restores else not own.contains(state)
 
     def check(self) -> None:
         """Raise RecoveryError if this plan would give up more than it was told to."""
         for party in (self.keeper, *self.others):
+            if party.state and party.state.is_busy:
+                raise RecoveryError(f"{party.name} is not ready to take part. See its log")
             if party.state and party.state.version < FIRST_VERSION:
                 raise RecoveryError(f"{party.name} runs an older release. Upgrade or stop it first")
         unnamed = [party for party in self.others if party.name not in self.lost]
@@ -90,20 +107,17 @@ class Plan(NamedTuple):
                 " or still be serving. Start it, with an empty directory if need be. Or make sure"
                 f" that it stays down, and add --lost {','.join(sorted({*self.lost, *silent}))}"
             )
-        if self.restores:
-            return
         keeper = self.keeper.name
-        if not self.keeper.has_data or self.states[0].etcd:
+        if not self.restores and (not self.keeper.has_data or self.states[0].etcd):
             intact = ", ".join(party.name for party in self.others if party.has_data)
             advice = f"Run this beside one of {intact}, or add" if intact else "Add"
             raise RecoveryError(f"{keeper} has no intact data of esker's. {advice} --snapshot")
         if ahead := [party for party in unnamed if self.loses_writes(party)]:
-            name = max(
-                ahead, key=lambda party: party.state.position.last if party.state else ()
-            ).name
+            best = max(ahead, key=lambda party: party.state.position.last if party.state else ())
+            keep = "Run this beside it" if best.has_data else "It is damaged, so see its log"
             raise RecoveryError(
-                f"{name} has writes that {keeper} lacks. Run this beside {name} instead or, to give"
-                f" them up, add {name} to --lost"
+                f"{best.name} has writes that {keeper} lacks. {keep} or, to give them up, add"
+                f" {', '.join(party.name for party in ahead)} to --lost"
             )
 
 
@@ -117,26 +131,33 @@ class Recovery:
     async def plan(self, lost: Collection[str], *, restores: bool) -> Plan:
         """Find the members. This changes nothing."""
         flags = self._flags
-        (keeper,) = await self._ask([Member(0, flags.name, sorted(flags.urls))])
+        (keeper,) = await self._settled(as_seats({flags.name: flags.urls}))
         if keeper.state is None:
-            why = "; ".join(self._ports.failures.get(url, "another member") for url in flags.urls)
+            found = [f"that is {each.state.name}" for each in await ask(self._ports, flags.urls)]
+            why = "; ".join(found or (self._ports.failures.get(url, "") for url in flags.urls))
             raise RecoveryError(
-                f"{flags.name} does not respond at {', '.join(sorted(flags.urls))} ({why}). Start"
-                " it, and give this command the same flags or variables"
+                f"{flags.name} does not respond at {', '.join(sorted(flags.urls))} ({why}). It must"
+                " be running, and this command needs the same --name and other flags, or --env-file"
             )
         own = keeper.state
-        listed = [Member(0, name, sorted(urls)) for name, urls in flags.peers.items()]
-        peers = await self._ask(self._seats([*_members_in(own), *listed], listed))
+        listed = [*as_seats(flags.peers), *(each for each in own.around if not each.ID)]
+        seats = self._seats([*_members_in(own), *own.around, *listed], listed)
         # The flags may list members that were removed long ago, and the files may be out of date.
-        related = [
-            p.state for p in peers if p.state and (own.is_same_cluster(p.state) or not own.index)
-        ]
-        members = _members_in(max([own, *related], key=lambda state: state.index))
+        peers = [p for p in await self._ask(seats) if p.state and not _is_stranger(own, p.state)]
+        states = [party.state for party in peers if party.state]
+        same = (state for state in states if own.is_same_cluster(state) or not own.index)
+        members = _members_in(max([own, *same], key=lambda state: state.index))
         if flags.is_listed or not members:
-            members = [*members, *listed]
-        others = await self._ask(
-            self._seats([*members, *(p.seat for p in peers if p.state)], listed)
-        )
+            members += listed
+        for cluster in Heard(list(map(Report, states))).clusters():  # Such as a successor.
+            members += _members_in(cluster.state) if cluster.state.origin != own.origin else []
+        others = await self._settled(self._seats([*members, *(p.seat for p in peers)], listed))
+        others = [
+            Party(seat, None)
+            if state and state.is_busy and seat.name in lost
+            else Party(seat, state)
+            for seat, state in others
+        ]
         if unknown := sorted({*lost} - {party.name for party in others}):
             names = ", ".join(party.name for party in others) or "none"
             raise RecoveryError(f"--lost names {', '.join(unknown)}; the other members are {names}")
@@ -164,66 +185,96 @@ class Recovery:
 
         return [Party(seat, state_at(seat)) for seat in seats]
 
+    async def _settled(self, seats: list[Member], staged: int = 0) -> list[Party]:
+        """Give members a moment to examine their files, and to notice a `staged` snapshot."""
+        deadline = self._now() + SETTLE_SECONDS
+        while True:
+            parties = await self._ask(seats)
+            states = [party.state for party in parties if party.state]
+            is_ready = not any(s.is_busy or (staged and staged not in s.staged) for s in states)
+            if is_ready or self._now() > deadline:
+                return parties
+            await asyncio.sleep(_POLL_SECONDS)
+
     async def carry_out(self, plan: Plan, origin: int) -> Plan:
         """Take the other steps. Return the members' states once the cluster serves."""
-        # The keeper stops last, so that it is least likely to be behind.
-        others = await self._seal([party for party in plan.others if party.state], origin)
-        (keeper,) = await self._seal([plan.keeper], origin)
-        silent = [party for party in plan.others if not party.state]
-        frozen = plan._replace(keeper=keeper, others=[*others, *silent])
+        if plan.restores:
+            ((_, own),) = await self._settled([plan.keeper.seat], origin)
+            if own is None or origin not in own.staged:
+                raise RecoveryError(
+                    f"{plan.keeper.name} does not find the restored snapshot, so nothing has"
+                    " changed. Give this command the same --data-dir and --wal-dir, and run only"
+                    " one at a time"
+                )
         try:
-            frozen.check()
+            frozen = await self._freeze(plan, origin)
         except RecoveryError as error:
-            raise RecoveryError(f"{error}. All members are stopped until then") from None
+            raise RecoveryError(f"{error}. Members stay stopped until you run this again") from None
         seats, past = [party.seat for party in plan.others], Past()
         for state in frozen.states:
             origins = dict.fromkeys([state.origin, *state.past.origins], (0, 0))
             past = past.plus(Past(origins, sorted(self._flags.urls | urls_of(seats))))
         await self._give_birth(
-            keeper, Order(frozen.states[0].process, origin, past, seats, plan.restores)
+            frozen.keeper, Order(frozen.states[0].process, origin, past, seats, plan.restores)
         )
         deadline = self._now() + REJOIN_SECONDS
         while True:
             await asyncio.sleep(_POLL_SECONDS)
-            keeper, *rest = await self._ask([keeper.seat, *seats])
-            has_all = keeper.state and len(keeper.state.voters) > len(others)
+            keeper, *rest = await self._ask([plan.keeper.seat, *seats])
+            has_all = keeper.state and len(keeper.state.voters) >= len(frozen.states)
             if has_all or self._now() > deadline:
                 return plan._replace(keeper=keeper, others=rest)
 
-    async def _seal(self, parties: list[Party], origin: int) -> list[Party]:
-        """A running member restarts for this, so the order is repeated to whoever responds."""
+    async def _freeze(self, plan: Plan, origin: int) -> Plan:
+        """Seal the keeper last, so that it is least likely to be behind."""
 
-        def has_stopped(party: Party) -> bool:
-            return party.state is not None and party.state.sealed_for == origin
+        def has_stopped(state: Description) -> bool:
+            return state.sealed_for == origin
 
-        if parties:
-            self._say(f"Stopping {', '.join(party.name for party in parties)}")
-        deadline = self._now() + STEP_SECONDS
-        while pending := [party for party in parties if not has_stopped(party)]:
-            if self._now() > deadline:
-                raise RecoveryError(
-                    f"{pending[0].name} has not stopped. See its log, and try again"
-                )
-            for seat, state in pending:
-                if state:
-                    await ask(
-                        self._ports, seat.peerURLs, Description(order=Order(state.process, origin))
-                    )
-            await asyncio.sleep(_POLL_SECONDS)
-            parties = await self._ask([party.seat for party in parties])
-        return parties
+        present = [party for party in plan.others if party.state]
+        for group in filter(None, (present, [plan.keeper])):
+            self._say(f"Stopping {', '.join(party.name for party in group)}")
+            await self._order(group, lambda state: Order(state.process, origin), has_stopped)
+        keeper, *others = parties = await self._ask([p.seat for p in (plan.keeper, *present)])
+        if gone := [p.name for p in parties if not (p.state and has_stopped(p.state))]:
+            raise RecoveryError(f"{gone[0]} has failed, or takes part in another recovery")
+        silent = [party for party in plan.others if not party.state]
+        frozen = plan._replace(keeper=keeper, others=[*others, *silent])
+        frozen.check()
+        return frozen
 
     async def _give_birth(self, keeper: Party, order: Order) -> None:
+        def has_begun(state: Description) -> bool:
+            is_as_ordered = (state.process, state.sealed_for) == (order.process, order.origin)
+            if state.sealed_for is not None and not is_as_ordered:
+                raise RecoveryError(f"{keeper.name} has stopped again. See its log, and try again")
+            return state.origin == order.origin and state.has_leader
+
         self._say(f"Starting the new cluster on {keeper.name}")
-        deadline = self._now() + STEP_SECONDS
-        while self._now() < deadline:
-            for state, _ in await ask(self._ports, keeper.seat.peerURLs, Description(order=order)):
-                if state.origin == order.origin and state.has_leader:
-                    return
-                if state.process != order.process and state.sealed_for is not None:
-                    raise RecoveryError(f"{keeper.name} has restarted. See its log, and try again")
+        await self._order([keeper], lambda _: order, has_begun)
+
+    async def _order(
+        self,
+        parties: list[Party],
+        order_for: Callable[[Description], Order],
+        is_done: Callable[[Description], bool],
+    ) -> None:
+        """A running member restarts to obey, so the order is repeated to whoever responds."""
+        began = heard = self._now()
+        while pending := [party for party in parties if not (party.state and is_done(party.state))]:
+            late = min(pending, key=lambda party: party.state is not None)
+            heard = self._now() if late.state else heard
+            if self._now() > min(began + STEP_SECONDS, heard + SILENT_SECONDS):
+                raise RecoveryError(f"{late.name} has not taken this step. See its log")
+            for seat, state in pending:
+                if state:
+                    await ask(self._ports, seat.peerURLs, Description(order=order_for(state)))
             await asyncio.sleep(_POLL_SECONDS)
-        raise RecoveryError(f"{keeper.name} has not started. See its log, and try again")
+            parties = await self._ask([party.seat for party in pending])
+
+
+def _is_stranger(own: Description, other: Description) -> bool:
+    return bool(own.origin and other.origin) and not own.is_kin(other)
 
 
 def _members_in(state: Description) -> list[Member]:

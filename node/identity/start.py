@@ -21,7 +21,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity import birth
-from esker.node.identity.advice import Advice, advise, finding_of, name_of
+from esker.node.identity.advice import Advice, advise, finding_of, name_of, opening_warning
 from esker.node.identity.decide import Action, Decision, Row, decide
 from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
 from esker.node.identity.facts import Cause, Condition, Files, Flags, Order, Seal
@@ -92,10 +92,10 @@ class Start:
         self._report, self._draw, self._salvage = report, draw, salvage
         self._now = asyncio.get_running_loop().time
         self._switch = birth.Switch(directory)
-        self._offered_to = 0
+        self._offered_to, self._offered_for = 0, 0
         directory.had_files, directory.suspicion = memory.had_files, memory.suspicion
         self.flags, self.process = Flags.of(self._config), draw()
-        self.survey = Survey(ports, process=self.process, new_id=draw(), met=memory.met)
+        self.survey = Survey(ports, process=self.process, met=memory.met)
 
     # -- before the member runs
 
@@ -125,11 +125,15 @@ class Start:
                 return True
             files = directory.found
         decision = decide(self.flags, files, survey.heard)
-        survey.announce(self.flags, files, decision)
+        if decision.action is Action.OFFER:
+            self._offer(files, decision)
+        survey.announce(self.flags, files, decision, directory.staged())
         match decision.action:
             case Action.OPEN:
                 if self._config.force_new_cluster:
                     log.warning("ignoring --force-new-cluster until a start without it")
+                if warning := opening_warning(self.flags, files.state):
+                    log.warning(warning)
                 return True
             case Action.BIRTH | Action.JOIN if directory.etcd and not files.seal:
                 step = self._switch.step(decision, self._draw())
@@ -156,6 +160,17 @@ class Start:
         flags = Flags.of(config, spec.members if spec else None)
         flags = flags._replace(force=directory.is_forced, had_files=directory.had_files)
         self.flags = await self.survey.ask(flags, files.state)
+
+    def _offer(self, files: Files, decision: Decision) -> None:
+        """Each seat of each cluster gets a new ID: the last one may have been used and removed."""
+        assert decision.cluster is not None
+        offer = decision.cluster.state.origin, decision.seat.ID if decision.seat else 0
+        if offer != (self._offered_to, self._offered_for) or not self.survey.heard.new_id:
+            self._offered_to, self._offered_for = offer
+            self.survey.heard = self.survey.heard._replace(new_id=self._draw())
+            if decision.seat:
+                finding = finding_of(self._config, files, decision)
+                log.warning("asking the cluster to replace this member", extra={"reason": finding})
 
     async def _begin(self, decision: Decision) -> None:
         directory, spec = self._directory, self._source.spec
@@ -195,10 +210,6 @@ class Start:
         self._directory.seal(Seal(cause, other))
 
     async def _wait(self, files: Files, decision: Decision, began: float) -> None:
-        if decision.row is Row.SEAT_USED and decision.cluster and not self._offered_to:
-            self._offered_to = decision.cluster.state.origin
-            finding = finding_of(self._config, files, decision)
-            log.warning("asking the cluster to replace this member", extra={"reason": finding})
         advice = self._advise(files, decision)
         await self._report(advice.state, advice.text, lambda: self._salvaged(advice))
         is_early = self.survey.heard.seconds < _EARLY_SECONDS

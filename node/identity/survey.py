@@ -15,7 +15,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from esker.node.identity.decide import Action, Decision, Row, decide, is_founder
+from esker.node.identity.decide import Action, Decision, Row, concerns, decide, is_founder
 from esker.node.identity.facts import (
     Condition,
     Description,
@@ -25,6 +25,7 @@ from esker.node.identity.facts import (
     Order,
     Report,
     Urls,
+    as_seats,
     describe,
     read_description,
 )
@@ -64,13 +65,16 @@ async def ask(
     return reports
 
 
-def announcement(flags: Flags, files: Files, decision: Decision, new_id: int) -> Description:
+def announcement(flags: Flags, files: Files, heard: Heard, decision: Decision) -> Description:
     """What a waiting member says about itself."""
     own, condition = files.state, files.condition
     answer = replace(own, members=[], seats=own.members, has_leader=False, has_auth=False)
     answer.name, answer.version = flags.name, PROTOCOL_VERSION
     answer.token = own.token or flags.token
     answer.is_damaged = condition in (Condition.CHANGING, Condition.DAMAGED, Condition.REMOVED)
+    answer.is_busy = condition is Condition.CHANGING
+    clusters = (each.state for each in heard.clusters() if concerns(flags, own, each))
+    answer.around = [*(m for state in clusters for m in state.members), *as_seats(flags.peers)]
     if files.seal:
         answer.sealed_for = files.seal.origin
     elif condition in (Condition.EMPTY, Condition.RESTORED, Condition.ETCD):
@@ -80,7 +84,7 @@ def announcement(flags: Flags, files: Files, decision: Decision, new_id: int) ->
         home = decision.cluster.state
         answer.cluster, answer.origin = home.cluster, home.origin
         answer.is_damaged = condition is not Condition.EMPTY
-        answer.new_id, answer.replaces = new_id, decision.seat.ID if decision.seat else 0
+        answer.new_id, answer.replaces = heard.new_id, decision.seat.ID if decision.seat else 0
     return answer
 
 
@@ -93,14 +97,14 @@ class Survey:
     - `_answer`: what this process says about itself.
     """
 
-    def __init__(self, ports: PeerPorts, *, process: int, new_id: int, met: Urls) -> None:
-        self.heard = Heard(new_id=new_id, met=met)
+    def __init__(self, ports: PeerPorts, *, process: int, met: Urls) -> None:
+        self.heard = Heard(met=met)
         self.order: Order | None = None
         self._ports, self._process = ports, process
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
         self._told: dict[int, tuple[Description, float]] = {}
-        self._answer = Description(is_damaged=True, process=process)
+        self._answer = Description(is_damaged=True, is_busy=True, process=process)
 
     def answering(self, urls: Iterable[str]) -> AbstractAsyncContextManager[None]:
         """Respond to peers at `urls`. Raises OSError if a port is in use."""
@@ -157,10 +161,10 @@ class Survey:
             if self._now() < at + TOLD_SECONDS and process not in gone
         }
 
-    def announce(self, flags: Flags, files: Files, decision: Decision) -> None:
+    def announce(self, flags: Flags, files: Files, decision: Decision, staged: list[int]) -> None:
         """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
-        self._answer = announcement(flags, files, decision, self.heard.new_id)
-        self._answer.process = self._process
+        self._answer = announcement(flags, files, self.heard, decision)
+        self._answer.process, self._answer.staged = self._process, staged
         if decision.row is Row.CHANGING:
             self._began = self._now()  # Be as patient with the new files as after a start.
         if decision.cluster and decision.cluster.state.member_at(flags.urls):

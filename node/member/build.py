@@ -130,7 +130,7 @@ class Builder:
 
         def files() -> Files:
             state = self.directory.describe(identity, replica, parts.driver.position())
-            state.process = start.process
+            state.process, state.staged = start.process, self.directory.staged()
             if spec := self._source.current:
                 state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
             return Files(Condition.INTACT, state)

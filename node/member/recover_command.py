@@ -12,8 +12,8 @@ import re
 import secrets
 import shutil
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -25,7 +25,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
-from esker.node.identity.birth import staged_paths
+from esker.node.identity.directory import staged_paths
 from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Party, Plan, Recovery, RecoveryError
 from esker.node.identity.spec import SpecSource, read_spec
@@ -81,13 +81,15 @@ def main(arguments: Sequence[str]) -> int:
     except (ConfigError, OSError, UnicodeError) as error:
         print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
         return 2
+    origin = secrets.randbelow((1 << 63) - 1) + 1
     try:
-        with _staging(config):
-            return asyncio.run(_recover(config, lost, options.snapshot, is_confirmed=options.yes))
+        return asyncio.run(_recover(config, lost, options.snapshot, origin, options.yes))
     except (RecoveryError, RestoreError, BootstrapError, OSError) as error:
         print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
     except KeyboardInterrupt:
         print("esker recover: interrupted. If members have stopped, run it again", file=sys.stderr)
+    finally:
+        _discard(config, str(origin))
     return 1
 
 
@@ -105,21 +107,17 @@ def _environment(path: str, *, has_flags: bool) -> dict[str, str]:
     return {**os.environ, **{name: value for name, _, value in lines}}
 
 
-@contextmanager
-def _staging(config: NodeConfig) -> Iterator[None]:
-    """Delete the staged snapshot afterwards. A member that has taken it has left only folders."""
-    try:
-        yield
-    finally:
-        _discard(config)
+def _discard(config: NodeConfig, origin: str) -> None:
+    """Delete one staged snapshot or, without `origin`, all. Another command's is then refused."""
+    for path in filter(os.path.isdir, staged_paths(config, origin)):
+        shutil.rmtree(path, ignore_errors=True)
+        with suppress(OSError):
+            os.rmdir(os.path.dirname(path))
 
 
-def _discard(config: NodeConfig) -> None:
-    for path in filter(os.path.isdir, staged_paths(config.data_dir, config.wal_dir)):
-        shutil.rmtree(path)
-
-
-async def _recover(config: NodeConfig, lost: set[str], snapshot: str, *, is_confirmed: bool) -> int:
+async def _recover(
+    config: NodeConfig, lost: set[str], snapshot: str, origin: int, is_confirmed: bool
+) -> int:
     config, source = with_auto_tls(config), SpecSource(config, read_spec)
     await source.poll()
     ports = Discovery(ResolvingSockets(peer_sockets(config), lambda: source.addresses))
@@ -135,7 +133,9 @@ async def _recover(config: NodeConfig, lost: set[str], snapshot: str, *, is_conf
             raise RecoveryError(
                 f"the data of {config.name} is not in {config.data_dir}; give --data-dir"
             )
-        revision = await _stage(config, snapshot, max(state.revision for state in plan.states))
+        revision = await _stage(
+            config, snapshot, origin, max(each.revision for each in plan.states)
+        )
         print(f"Restore {snapshot} on {config.name}, with its revision bumped to {revision}.")
         print("All writes since that snapshot are discarded.")
     else:
@@ -144,7 +144,7 @@ async def _recover(config: NodeConfig, lost: set[str], snapshot: str, *, is_conf
         print(f"  {party.name}: {_fate(plan, party)}")
     if not is_confirmed and not _confirm():
         raise RecoveryError("nothing has changed. To go ahead, answer yes, or add --yes")
-    done = await recovery.carry_out(plan, secrets.randbelow((1 << 63) - 1) + 1)
+    done = await recovery.carry_out(plan, origin)
     voters = [each.name for each in done.keeper.state.voters] if done.keeper.state else []
     print(f"Recovered. Voting: {', '.join(sorted(voters))}")
     if waiting := [party.name for party in done.others if party.name not in voters]:
@@ -155,7 +155,7 @@ async def _recover(config: NodeConfig, lost: set[str], snapshot: str, *, is_conf
 def _fate(plan: Plan, party: Party) -> str:
     if party.state is None:
         return "is lost, with any writes that only it has. Keep it down until this has finished"
-    if not plan.restores and plan.loses_writes(party):
+    if plan.loses_writes(party):
         return f"LOSES the writes that {plan.keeper.name} lacks, and gets a fresh copy"
     return (
         "moves its files aside, and gets a fresh copy" if party.state.index else "gets a fresh copy"
@@ -167,12 +167,12 @@ def _confirm() -> bool:
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
-async def _stage(config: NodeConfig, snapshot: str, seen_revision: int) -> int:
+async def _stage(config: NodeConfig, snapshot: str, origin: int, seen_revision: int) -> int:
     """Build a one-member cluster beside the member's files, and return its revision."""
-    _discard(config)
-    data_dir, wal_dir = staged_paths(config.data_dir, config.wal_dir)
+    _discard(config, "")
+    data_dir, wal_dir = staged_paths(config, str(origin))
     urls, path = config.own_peer_urls, snapshot
-    with inherit_owner(data_dir, wal_dir):
+    with inherit_owner(*staged_paths(config, "")):
         if snapshot.startswith(("http://", "https://")):
             await download(config, snapshot, path := os.path.join(data_dir, "snapshot.db"))
         found = await asyncio.to_thread(digests, path)

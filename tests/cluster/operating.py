@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from esker.launcher import initial_cluster
+from esker.launcher import COMMAND, initial_cluster
 from tests.cluster import eskerctl
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.storage_faults import WRITES, all_vote, read
@@ -60,6 +60,21 @@ def restore(member: Member, snapshot: Path, *listed: Member, options: Sequence[s
     cluster = f"--initial-cluster={initial_cluster(listed)}", f"--initial-cluster-token={token}"
     target = f"--data-dir={member.data_dir}"
     eskerctl.ok("snapshot", "restore", str(snapshot), *identity, *cluster, target, *options, at="")
+
+
+def recover(member: Member, *options: str, answer: str = "") -> subprocess.CompletedProcess[str]:
+    command = recover_command(member, *options)
+    return subprocess.run(command, input=answer, capture_output=True, text=True, check=False)
+
+
+def recover_command(member: Member, *options: str) -> list[str]:
+    """The command with a file of the member's settings, as Windows would save it."""
+    flags = member.flags | {"name": member.name, "data-dir": str(member.data_dir)}
+    flags["initial-advertise-peer-urls"] = member.peer_url
+    lines = [f'ETCD_{name.upper().replace("-", "_")}="{value}"' for name, value in flags.items()]
+    file = member.directory / "esker.env"
+    file.write_text("\r\n".join(["# settings", *lines, ""]), encoding="utf-8-sig")
+    return [*COMMAND, "recover", f"--env-file={file}", *options]
 
 
 def save(member: Member) -> Path:

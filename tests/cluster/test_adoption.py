@@ -21,7 +21,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, ON_REFERENCE, Programs, needs_etcd, started
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-from tests.cluster.operating import follow, newcomer, save, says, use_settings
+from tests.cluster.operating import follow, newcomer, recover, save, says, use_settings
 
 pytestmark = [pytest.mark.timeout(240), needs_etcd]
 on_each_etcd = pytest.mark.parametrize("etcd", [pytest.param(ANY_ETCD, id="etcd"), ON_REFERENCE])
@@ -187,7 +187,7 @@ def test_the_runbook_restores_with_etcds_tool(new_cluster: NewCluster, etcd: Pro
         restore_into([member], snapshot, etcd.etcdutl)
         member.start()
         if member is cluster[0]:
-            says(member, "a decision about a running cluster")
+            says(member, "a place in a running cluster")
     assert has_color(cluster)
 
 
@@ -296,10 +296,10 @@ def test_a_cluster_that_a_late_volume_has_founded_stops_for_etcd(
     found_without_the_volume(cluster)
     for member in others:
         member.start()
-    advice = says(first, "has given way to an etcd cluster")
+    says(first, "has given way to an etcd cluster")
     wait_until("removal", lambda: not run("member", "remove", seat, at=others[0].client_url).code)
     wait_until("both know", lambda: all(len(each.client.members()) == 2 for each in others))
-    follow(advice, "rm")
+    assert recover(first, "--yes").returncode == 0
     first.wait_healthy()
     assert served(first.client)[b"color"].value == b"blue"
 
@@ -353,7 +353,7 @@ def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) ->
     survivor.wait_healthy()
     assert late.peer_url not in says(survivor, "To go back to etcd")
     switch([late])
-    advice = says(late, "a decision about a running cluster")
+    advice = says(late, "a place in a running cluster")
     late.stop()
     use_settings(late, follow(advice, "eskerctl"))
     follow(advice, "mv")

@@ -7,11 +7,12 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from esker.launcher import COMMAND, initial_cluster
+from esker.launcher import initial_cluster
 from tests.cluster import eskerctl
 from tests.cluster.backups import BackupProcess
 from tests.cluster.client import ApiError, b64
@@ -22,6 +23,8 @@ from tests.cluster.operating import (
     eventually,
     follow,
     has_writes,
+    recover,
+    recover_command,
     restore,
     save,
     says,
@@ -200,15 +203,14 @@ def test_etcd_s_runbook_for_quorum_loss(filled: Cluster) -> None:
     wait_until("it has a copy", lambda: has_writes(returning))
 
 
-def recover(member: Member, *options: str, answer: str = "") -> subprocess.CompletedProcess[str]:
-    """Run the command with a file of the member's settings, as Windows would save it."""
-    flags = member.flags | {"name": member.name, "data-dir": str(member.data_dir)}
-    flags["initial-advertise-peer-urls"] = member.peer_url
-    lines = [f'ETCD_{name.upper().replace("-", "_")}="{value}"' for name, value in flags.items()]
-    file = member.directory / "esker.env"
-    file.write_text("\r\n".join(["# settings", *lines, ""]), encoding="utf-8-sig")
-    command = [*COMMAND, "recover", f"--env-file={file}", *options]
-    return subprocess.run(command, input=answer, capture_output=True, text=True, check=False)
+def test_a_member_that_has_moved_says_how_to_update_it(filled: Cluster) -> None:
+    member, via = filled.followers()
+    member.stop()
+    member.peer_url = f"http://127.0.0.1:{free_port()}"
+    del member.flags["initial-cluster"]
+    member.start()
+    follow(says(member, "If it has moved"), "eskerctl member update", via)
+    member.wait_healthy()
 
 
 @pytest.mark.gate
@@ -250,6 +252,19 @@ def test_recover_restores_from_the_backup(new_cluster: NewCluster, tmp_path: Pat
     assert first.client.get(b"mistake") is None and first.client.revision() > seen
     assert sorted(os.listdir(tmp_path / "wal")) == ["wal", "wal.damaged-1"]
     assert os.listdir(first.data_dir) == ["member"]
+
+
+def test_recover_restores_only_its_own_snapshot(new_cluster: NewCluster) -> None:
+    (member,) = new_cluster(1).start()
+    snapshot, pipe = f"--snapshot={save(member)}", subprocess.PIPE
+    member.client.put(b"after", b"the snapshot")
+    with ExitStack() as stack:
+        runs, command = [], recover_command(member, snapshot)
+        for _ in range(2):
+            runs.append(subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True))
+            assert "Restore" in stack.enter_context(runs[-1]).stdout.readline()
+        assert "nothing has changed" in runs[0].communicate("yes\n")[1]
+    assert member.client.get(b"after") and os.listdir(member.data_dir) == ["member"]
 
 
 def test_settings_of_the_last_release_name_their_replacement(new_cluster: NewCluster) -> None:

@@ -13,6 +13,7 @@ from esker.node.apply.requests import CLUSTER
 from esker.node.files.bootstrap import STAGING
 from esker.node.identity import start
 from esker.node.identity.decide import Row, decide
+from esker.node.identity.directory import staged_paths
 from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Recovery
 from esker.node.identity.start import Refused, Restart
@@ -36,14 +37,14 @@ async def recover(keeper: SimMember, lost: str = "", snapshot: StateFile | None 
     if not plan.is_needed:
         return False
     plan.check()
+    origin = cluster.random.randrange(1, 1 << 63)
     if snapshot:
-        staging = f"{config.data_dir}/{STAGING}"
-        keeper.disk.erase(staging)
+        keeper.disk.erase(f"{config.data_dir}/{STAGING}")
         cut_at, keeper.disk.cut_at = keeper.disk.cut_at, None
         before = keeper.disk.operations
-        await restore(keeper, snapshot, [keeper.name], staging)
+        await restore(keeper, snapshot, [keeper.name], staged_paths(config, str(origin))[0])
         keeper.disk.cut_at = cut_at and cut_at + keeper.disk.operations - before
-    await recovery.carry_out(plan, cluster.random.randrange(1, 1 << 63))
+    await recovery.carry_out(plan, origin)
     return True
 
 

@@ -431,3 +431,128 @@ async def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(site
     site.start("m2 m3")
     await site.stay("m2 m3", Row.SEALED)
     await site.whole("m1", "new")
+
+
+# -- whom the plan includes
+
+
+@scenario
+async def test_a_keeper_that_has_missed_a_growth_sees_no_quorum(site: Site) -> None:
+    await site.found(THREE, "--strict-reconfig-check=false")
+    await site.kill("m1")
+    await site.grow("m2 m3", "m4 m5")
+    await site.kill("m2 m3 m4 m5")
+    site.start("m1 m2")
+    await asyncio.sleep(5)
+    with pytest.raises(RecoveryError, match="m2 has writes"):
+        await recover(site["m1"], "m3 m4 m5")
+
+
+@scenario
+async def test_a_damaged_member_with_more_writes_must_be_named(site: Site) -> None:
+    await site.found()
+    await site.kill("m1")
+    await site.put("m2 m3", "new")
+    await site.kill("m2 m3")
+    site.rot("m2")
+    site.start("m1 m2")
+    await site.stay("m2", Row.SEAT_USED)
+    with pytest.raises(RecoveryError, match=r"m2 has writes.*damaged"):
+        await recover(site["m1"], "m3")
+
+
+@scenario
+async def test_a_restore_spares_a_former_member_s_new_cluster(site: Site) -> None:
+    await site.found()
+    await asyncio.sleep(6)
+    await site.remove(THREE, site["m3"].number)
+    await asyncio.sleep(5)
+    await site.wipe("m3")
+    await site.found("m3")
+    await site.put("m3", "unrelated")
+    await recover(site["m1"], snapshot=await site.snapshot())
+    await site.whole("m1 m2", "old")
+    await site.whole("m3", "unrelated")
+
+
+@pytest.mark.parametrize("down", ["", "m1"])
+@scenario
+async def test_keeping_a_sealed_history_stops_the_whole_successor(site: Site, down: str) -> None:
+    await site.found()
+    await site.kill("m1")
+    await site.put("m2 m3", "only")
+    await site.kill("m2 m3")
+    site.start("m1", FORCE)
+    await site.grow("m1", "m4 m5")
+    site.start("m2 m3")
+    await site.stay("m2 m3", Row.SEALED)
+    await site.kill(down)
+    with pytest.raises(RecoveryError, match="m4, m5 to --lost"):
+        await recover(site["m2"], "m1")
+    await recover(site["m2"], "m1 m4 m5")
+    await site.whole("m2 m3 m4 m5" if down else f"{THREE} m4 m5", "only")
+
+
+@scenario
+async def test_a_wiped_keeper_that_lists_only_itself_knows_its_peers(site: Site) -> None:
+    """As kubeadm's first member does."""
+    await site.found("m1")
+    await site.grow("m1", "m2 m3")
+    snapshot = await site.snapshot()
+    await site.kill("m3")
+    await site.wipe("m1")
+    site.start("m1")
+    await site.stay("m1", Row.SEAT_USED)
+    with pytest.raises(RecoveryError, match="no response from m3"):
+        await recover(site["m1"], snapshot=snapshot)
+
+
+@scenario
+async def test_a_member_whose_files_are_changing_must_be_named(site: Site) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.wipe("m3")
+    for path in ("/m3", "/m3/restoring"):
+        site["m3"].disk.make_dir(path)
+    site.start("m3")
+    await site.stay("m3", Row.CHANGING)
+    with pytest.raises(RecoveryError, match="m3 is not ready"):
+        await recover(site["m1"], snapshot=snapshot)
+    await recover(site["m1"], "m3", snapshot)
+    await site.whole("m1 m2", "old")
+
+
+# -- what happens during the command
+
+
+@scenario
+async def test_a_member_that_dies_ends_the_command(site: Site) -> None:
+    await site.found()
+    command = asyncio.create_task(recover(site["m1"], snapshot=await site.snapshot()))
+    await until(lambda: is_sealed(site["m2"]), 0.001)
+    site["m3"].crash(power=True)
+    with pytest.raises(RecoveryError, match="m3 has"):
+        await asyncio.wait_for(command, 60)
+
+
+@pytest.mark.parametrize(("second", "delay"), [("m2", 0), ("m2", 0.2), ("m2", 0.5), ("m1", 0.1)])
+@scenario
+async def test_two_commands_at_once_leave_one_cluster(
+    site: Site, second: str, delay: float
+) -> None:
+    await site.found(f"{THREE} m4 m5")
+    await site.kill("m3 m4 m5")
+    await asyncio.sleep(3)
+
+    async def command(name: str, after: float) -> None:
+        await asyncio.sleep(after)
+        with suppress(RecoveryError):
+            await recover(site[name], "m3 m4 m5")
+
+    both = asyncio.gather(command("m1", 0), command(second, delay))
+    while not both.done():
+        await asyncio.sleep(0.02)
+        leaders = [m for m in site.each("m1 m2") if m.listening and m.parts.consensus.is_leader]
+        assert len({member.members.origin for member in leaders}) <= 1
+    await recover(site["m1"], "m3 m4 m5")
+    await site.whole("m1 m2", "old")

@@ -490,6 +490,7 @@ def _next_steps(path: str, result: Restored, restored: int) -> Iterator[str]:
         )
     yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
     yield "When you switch over, stop all members, and start each with its new --data-dir."
+    yield f"Or, if they run esker, leave them running, and use `esker recover --snapshot {path}`."
     yield "Afterwards, `backup verify` says how to delete the history that you have left behind."
 
 
