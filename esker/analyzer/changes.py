@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from esker.mvcc.lmdb.checksums import CHECKSUM_BYTES
 from esker.mvcc.record import decode_tombstone, unpack_head
@@ -26,6 +26,9 @@ Row = tuple[bytes, bytes]
 
 Change = tuple[bytes, bytes, bytes | None, int, int]
 """(encoded revision, key, value or None for a delete, lease or 0, row size in bytes)."""
+
+Decode = Callable[[Iterable[Row]], list[Change]]
+"""Decodes the rows of one page. Raises BadRow if one is corrupt."""
 
 _PUT_BYTES, _DELETE_BYTES = 17, 18
 """Lengths of the encoded revision of a put and of a delete."""
