@@ -134,6 +134,8 @@ def advise(
     advice = _ADVICE.get(decision.row)
     if files.seal and (advice is None or decision.row is Row.NO_SEAT):
         advice = Advice("a choice between two histories", _SEALED[files.seal.cause] + _WAYS_OUT)
+        if files.seal.cause is Cause.RECOVERY and home is None:
+            advice = Advice("a recovery", _SEALED[Cause.RECOVERY])
     elif files.state.etcd and decision.row is Row.MISSING_PEERS:
         advice = _ETCD_PEERS
     assert advice is not None, decision

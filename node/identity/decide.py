@@ -79,7 +79,7 @@ class Row(Enum):
 class Decision(NamedTuple):
     """A row, and the cluster, the seat and the peers (by name) that it is about.
 
-    `floor` bounds what an earlier process may have promised with the seat's ID.
+    `floor` bounds what may have been promised with this ID, beyond what the files say.
     """
 
     row: Row
@@ -99,6 +99,7 @@ def decide(flags: Flags, files: Files, heard: Heard) -> Decision:
     if condition is Condition.CHANGING:
         return Decision(Row.CHANGING)
     clusters = [each for each in heard.clusters() if concerns(flags, own, each)]
+    clusters.sort(key=lambda each: each.state.member_at(flags.urls) is None)
     successor = next((each for each in clusters if _succeeds(flags, files, each.state)), None)
     home = successor or next((each for each in clusters if _is_own(flags, own, each)), None)
     if flags.force and condition in (Condition.INTACT, Condition.ETCD):
@@ -181,9 +182,9 @@ def _is_own(flags: Flags, own: Description, cluster: Cluster) -> bool:
     if own.cluster:
         return own.is_same_cluster(theirs)
     seat = theirs.member_at(flags.urls)
-    if flags.peers:
-        return _is_listed(flags, cluster) or theirs.cluster == flags.cluster_id
-    return seat is not None and seat.name == flags.name
+    if seat and seat.name == flags.name and not (flags.peers and flags.may_found):
+        return True
+    return bool(flags.peers) and (_is_listed(flags, cluster) or theirs.cluster == flags.cluster_id)
 
 
 def _forced(flags: Flags, own: Description, heard: Heard, home: Cluster | None) -> Decision:
@@ -191,11 +192,15 @@ def _forced(flags: Flags, own: Description, heard: Heard, home: Cluster | None) 
     if not has_data(own):
         return Decision(Row.FORCE_REFUSED)
     peers = [state for state in heard.states if own.is_same_cluster(state)]
-    running = {state.member for state in peers if state.members and own.get(state.member)}
-    has_quorum = len(running - {own.member}) > len(own.voters) // 2
-    is_replaced = home is not None and (own.etcd or not own.is_same_cluster(home.state))
-    if _is_in_place(flags, own) and (has_quorum or is_replaced):
-        return Decision(Row.FORCE_REFUSED, home)
+    running = {state.member for state in peers if state.members} - {own.member}
+    voters = max([own, *filter(lambda s: s.members, peers)], key=lambda each: each.index).voters
+    has_quorum = sum(voter.ID in running for voter in voters) > len(voters) // 2
+    if home and own.member_at(flags.urls):
+        if has_quorum or own.etcd or not own.is_same_cluster(home.state):
+            return Decision(Row.FORCE_REFUSED, home)
+        if home.has_leader:  # That may have been this member.
+            is_certain = heard.seconds >= ELECTION_SECONDS
+            return Decision(Row.FORCE_REFUSED if is_certain else Row.LISTENING, home)
     if own.etcd is None:
         return Decision(Row.FORCED)
     progress = {state.member: state.etcd for state in peers if state.etcd}
@@ -260,7 +265,7 @@ def _take_unused_seat(flags: Flags, heard: Heard, home: Cluster, seat: Member) -
     """
     theirs = home.state
     logs = {
-        state.member: state.position
+        state.member: Position.furthest(state.position, state.floor)
         for state in sorted(heard.states, key=lambda each: each.position)
         if state.is_same_cluster(theirs) and theirs.get(state.member)
         if not state.is_damaged and state.sealed_for is None
@@ -387,7 +392,23 @@ def _intact(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Clu
         return Decision(Row.RIVAL)
     if (own.voters == [member] or is_new_here) and not _has_listened(flags, heard):
         return Decision(Row.LISTENING)
-    return Decision(Row.INTACT)
+    return _open(own, heard)
+
+
+def _open(own: Description, heard: Heard) -> Decision:
+    """These files may be an older copy, so they elect no log that lacks a peer's committed writes.
+
+    A rightful leader has those anyway.
+    """
+    peers = [s for s in heard.states if s.origin == own.origin != 0 and s.sealed_for is None]
+    silent = {voter.ID for voter in own.voters} - {own.member, *(state.member for state in peers)}
+    has_leader = any(state.has_leader for state in peers)
+    if own.origin and silent and not has_leader and heard.seconds < LISTEN_SECONDS:
+        return Decision(Row.LISTENING)
+    logs = (state.lineage for state in peers if not conflict(own.lineage, state.lineage))
+    return Decision(
+        Row.INTACT, floor=Position(0, *max(((s.term, s.index) for s in logs), default=(0, 0)))
+    )
 
 
 def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:

@@ -170,8 +170,8 @@ class DataDirectory:
             if damage_in(error) is None:
                 raise
             return await self._read_damaged(str(error))
-        wal, state = opened.wal_state, self.describe(opened.identity, replica, Position())
-        state.position = Position.furthest(wal.position(), state.position)
+        wal = opened.wal_state
+        state = self.describe(opened.identity, replica, wal.position())
         state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         is_unborn = opened.identity.is_restored and not state.origin and is_unused(wal)
         return Files(Condition.RESTORED if is_unborn else Condition.INTACT, state)
@@ -235,7 +235,8 @@ class DataDirectory:
             source=identity.source,
             revision=replica.store.current_rev,
             has_leader=replica.leader != NONE,
-            position=Position.furthest(at, identity.floor),
+            position=at,
+            floor=identity.floor,
             has_auth=applier.auth.enabled,
             adopted=members.adopted,
             version=PROTOCOL_VERSION,

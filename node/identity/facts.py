@@ -106,7 +106,7 @@ class Description(msgspec.Struct):
     - `repaired`: the IDs that repairs have added. `returning`: those that are to vote again.
     - `member`, `process`: its member ID, and a random number that identifies the process.
     - `token`, `source`: see `MemberIdentity`.
-    - `position`: its Raft term and last entry, or its floor where that is further.
+    - `position`: its Raft term and last entry. For `floor`, see `MemberIdentity`.
     - `is_damaged`: it has, or may soon have, files that it cannot vouch for.
     - `founds`: if it has never had files, the ID of the cluster that its flags describe.
     - `is_founder`: it is unborn, and may be the one that gives birth.
@@ -153,6 +153,7 @@ class Description(msgspec.Struct):
     is_busy: bool = False
     around: list[Member] = []
     staged: list[int] = []
+    floor: Position = Position()
 
     @property
     def urls(self) -> Urls:

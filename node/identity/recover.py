@@ -274,7 +274,10 @@ class Recovery:
 
 
 def _is_stranger(own: Description, other: Description) -> bool:
-    return bool(own.origin and other.origin) and not own.is_kin(other)
+    """To a keeper without an origin, only a cluster that does not list it is one."""
+    names = [member.name for member in other.members or other.seats]
+    is_related = own.is_kin(other) if own.origin else own.name in names or not names
+    return bool(other.origin) and not is_related
 
 
 def _members_in(state: Description) -> list[Member]:

@@ -30,6 +30,7 @@ from esker.node.identity.survey import PROBE_SECONDS, PeerPorts, Survey
 from esker.node.storage.damage import damage_in
 from esker.node.storage.file_guard import FilesGone
 from esker.raft.core.errors import Diverged, EntriesLost
+from esker.raft.core.types import Position
 
 log = logging.getLogger("esker.repair")
 
@@ -73,7 +74,7 @@ class Start:
     """`draw()` returns a random, nonzero 63-bit number. `salvage()` blocks, and says what can be
     saved from damaged files. `process` identifies this process to its peers.
 
-    `flags` are those of the last decision.
+    `flags` are those of the last decision. `floor` is for this run only.
     """
 
     def __init__(
@@ -94,7 +95,7 @@ class Start:
         self._switch = birth.Switch(directory)
         self._offered_to, self._offered_for = 0, 0
         directory.had_files, directory.suspicion = memory.had_files, memory.suspicion
-        self.flags, self.process = Flags.of(self._config), draw()
+        self.flags, self.floor, self.process = Flags.of(self._config), Position(), draw()
         self.survey = Survey(ports, process=self.process, met=memory.met)
 
     # -- before the member runs
@@ -132,6 +133,7 @@ class Start:
             case Action.OPEN:
                 if self._config.force_new_cluster:
                     log.warning("ignoring --force-new-cluster until a start without it")
+                self.floor = decision.floor
                 if warning := opening_warning(self.flags, files.state):
                     log.warning(warning)
                 return True

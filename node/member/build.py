@@ -51,6 +51,7 @@ from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.map_size import map_bytes
 from esker.raft.core.config import Config
+from esker.raft.core.types import Position
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.handshake import PeerIdentity
@@ -304,7 +305,7 @@ class Builder:
         config, heartbeat = self._config, self._config.heartbeat_interval
         core = Config(
             id=identity.member_id,
-            floor=identity.floor,
+            floor=Position.furthest(identity.floor, self.start.floor),
             election_ticks=max(2, config.election_timeout // heartbeat),
             heartbeat_ticks=1,
             jitter=self._seams.jitter,

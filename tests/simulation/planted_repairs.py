@@ -32,9 +32,9 @@ _REPAIRS = (
         "new-id-repeated",
         "every attempt at a repair offers the same ID",
         (
-            "node.identity.start:Start.__init__",
-            "new_id=draw()",
-            "new_id=int.from_bytes(directory.config.name.encode())",
+            "node.identity.start:Start._offer",
+            "new_id=self._draw()",
+            "new_id=int.from_bytes(self._config.name.encode())",
         ),
     ),
     bug(

@@ -148,6 +148,12 @@ class Site:
     async def remove(self, names: str, number: int) -> None:
         await self.call(names, lambda parts: parts.member_changes.remove(number, CLUSTER))
 
+    async def retire(self, names: str, old: str) -> None:
+        await asyncio.sleep(6)  # The cluster counts as healthy.
+        await self.remove(names, self[old].number)
+        await asyncio.sleep(5)
+        await self.wipe(old)
+
     async def grow(self, names: str, new: str) -> None:
         """Add members one by one, as kubeadm does."""
         for name in new.split():

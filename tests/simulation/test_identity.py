@@ -211,6 +211,47 @@ async def test_a_member_is_repaired(site: Site, fault: str, flags: str) -> None:
     assert [member.number in ids for member in site.each(THREE)] == [False, True, True]
 
 
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+@scenario
+async def test_an_older_copy_elects_no_lagging_member(
+    site: Site, seed: int, is_running: bool
+) -> None:
+    await site.found()
+    await site.kill("m3")
+    older = site["m2"].copy_volume()
+    await site.put("m1 m2", "acknowledged")
+    await site.kill("m2" if is_running else "m1 m2")
+    site["m2"].volume = older
+    await asyncio.sleep(3)
+    site.start("m2 m3" if is_running else THREE)
+    await site.whole(THREE, "acknowledged")
+
+
+@scenario
+async def test_a_wiped_member_whose_listed_peers_have_been_replaced(site: Site) -> None:
+    await site.found("m1")
+    await site.grow("m1", "m2 m3 m4")
+    await site.retire("m1 m2 m3 m4", "m1")
+    await site.whole("m2 m3 m4", "old")
+    await site.wipe("m2")
+    site.start("m2")
+    await site.whole("m2 m3 m4", "old")
+
+
+@scenario
+async def test_a_wiped_member_that_lists_a_reused_address(site: Site) -> None:
+    await site.found()
+    await site.grow(THREE, "m4")
+    await site.retire(f"{THREE} m4", "m3")
+    await site.found("m3", "--initial-cluster-token=other")
+    for _ in range(40):
+        await site.put("m3", "unrelated")
+    await site.wipe("m1")
+    site.start("m1")
+    await site.whole("m1 m2 m4", "old")
+
+
 @scenario
 async def test_repeated_repairs_back_off(site: Site) -> None:
     await site.found()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -320,6 +320,30 @@ async def test_the_flag_is_refused_beside_a_quorum_or_a_successor(site: Site) ->
 
 
 @scenario
+async def test_the_flag_is_refused_beside_a_quorum_with_repaired_members(site: Site) -> None:
+    rest = "m2 m3 m4 m5"
+    await site.found(f"m1 {rest}")
+    await site.kill("m1")
+    for name in ("m2", "m3"):
+        await site.wipe(name)
+        site.start(name)
+        await asyncio.sleep(20)
+    await site.put(rest, "new")
+    assert all(m.listening for m in site.each(rest))
+    site.start("m1", FORCE)
+    await site.stay("m1", Row.FORCE_REFUSED)
+
+
+@scenario
+async def test_a_flag_that_was_left_set_does_not_force_a_peer_s_files(site: Site) -> None:
+    await site.found()
+    await site.kill("m1")
+    site.copy("m2", "m1")
+    site.start("m1", FORCE)
+    await site.stay("m1", Row.FORCE_REFUSED)
+
+
+@scenario
 async def test_a_flag_that_was_left_set_is_ignored_until_a_start_without_it(site: Site) -> None:
     await site.found()
     await site.wipe("m2 m3")
@@ -461,17 +485,19 @@ async def test_a_damaged_member_with_more_writes_must_be_named(site: Site) -> No
         await recover(site["m1"], "m3")
 
 
+@pytest.mark.parametrize("wiped", ["", "m1 m2"])
 @scenario
-async def test_a_restore_spares_a_former_member_s_new_cluster(site: Site) -> None:
+async def test_a_restore_spares_a_former_member_s_new_cluster(site: Site, wiped: str) -> None:
     await site.found()
-    await asyncio.sleep(6)
-    await site.remove(THREE, site["m3"].number)
-    await asyncio.sleep(5)
-    await site.wipe("m3")
+    await site.retire(THREE, "m3")
+    snapshot = await site.snapshot()
     await site.found("m3")
     await site.put("m3", "unrelated")
-    await recover(site["m1"], snapshot=await site.snapshot())
-    await site.whole("m1 m2", "old")
+    await site.wipe(wiped)
+    site.start(wiped)
+    await asyncio.sleep(2)
+    with pytest.raises(RecoveryError, match="m3 has writes") if wiped else nullcontext():
+        await recover(site["m1"], snapshot=snapshot)
     await site.whole("m3", "unrelated")
 
 
@@ -520,6 +546,30 @@ async def test_a_member_whose_files_are_changing_must_be_named(site: Site) -> No
         await recover(site["m1"], snapshot=snapshot)
     await recover(site["m1"], "m3", snapshot)
     await site.whole("m1 m2", "old")
+
+
+@scenario
+async def test_a_keeper_s_floor_is_not_data(site: Site) -> None:
+    four = "m2 m3 m4 m5"
+    site.install(f"m1 {four}")
+    site.start("m1")
+    await asyncio.sleep(3)
+    site.start(four)
+    await until(lambda: Row.NEW in site.rows.values(), 0.001)
+    site.cut("m1", "m5")  # It is up for the birth, but does not join yet.
+    await until(lambda: all(m.listening for m in site.each(four)), 0.01)
+    assert not site["m1"].serving
+    site["m1"].crash(power=True)
+    site.cluster.network.cut.clear()
+    await site.put(four, "acknowledged")
+    await asyncio.sleep(3)
+    site.start("m1")
+    await until(lambda: site.rows.get("m1") is Row.SEAT_UNUSED, 0.001)
+    for member in site.each("m3 m4 m5"):
+        member.crash(power=True)
+    await asyncio.sleep(5)
+    with pytest.raises(RecoveryError, match="m2 has writes"):
+        await recover(site["m1"], "m3 m4 m5")
 
 
 # -- what happens during the command
