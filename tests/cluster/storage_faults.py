@@ -2,7 +2,7 @@
 
     python -m tests.cluster.storage_faults [ETCD]
 
-prints the table in docs/self-repair.md. ETCD is an etcd executable, which gets the same faults.
+prints the figures in docs/self-repair.md. ETCD is an etcd executable that gets the same faults.
 """
 
 from __future__ import annotations
@@ -201,6 +201,7 @@ def _measure(command: tuple[str, ...], role: str, fault: str) -> Outcome:
         for member in cluster:
             member.command = command
         victim = crash(cluster, role, fault)
+        victim.allowed_exits.add(2)  # etcd panics.
         FAULTS[fault](victim)
         return restart(cluster, victim, fault, GOAL_SECONDS)
 
