@@ -322,6 +322,10 @@ class Members:
     def repair_of(self, number: int) -> Repair:
         return self._repairs.get(number) or Repair()
 
+    def returning(self) -> builtins.list[int]:
+        """The IDs that a repair or a recovery has given to former voters."""
+        return [each.ID for each in self.list() if self.repair_of(each.ID).was_voter]
+
     def check(self, change: MemberChange) -> None:
         """Raise an error if `change` is invalid:
 

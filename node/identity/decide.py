@@ -125,7 +125,7 @@ def decide(flags: Flags, files: Files, heard: Heard) -> Decision:
 
 def has_data(state: Description) -> bool:
     """Whether these files list their own member, and could become a cluster of their own."""
-    is_listed = any(state.member == each.ID for each in state.members or state.seats)
+    is_listed = any(state.member == each.ID for each in state.listed)
     return is_listed and bool(state.index or state.etcd)
 
 
@@ -193,10 +193,9 @@ def _forced(flags: Flags, own: Description, heard: Heard, home: Cluster | None) 
         return Decision(Row.FORCE_REFUSED)
     peers = [state for state in heard.states if own.is_same_cluster(state)]
     running = {state.member for state in peers if state.members} - {own.member}
-    voters = max([own, *filter(lambda s: s.members, peers)], key=lambda each: each.index).voters
-    has_quorum = sum(voter.ID in running for voter in voters) > len(voters) // 2
+    newest = max([own, *(state for state in peers if state.members)], key=lambda each: each.index)
     if home and own.member_at(flags.urls):
-        if has_quorum or own.etcd or not own.is_same_cluster(home.state):
+        if newest.is_quorum(running) or own.etcd or not own.is_same_cluster(home.state):
             return Decision(Row.FORCE_REFUSED, home)
         if home.has_leader:  # That may have been this member.
             is_certain = heard.seconds >= ELECTION_SECONDS
@@ -406,9 +405,8 @@ def _open(own: Description, heard: Heard) -> Decision:
     if own.origin and silent and not has_leader and heard.seconds < LISTEN_SECONDS:
         return Decision(Row.LISTENING)
     logs = (state.lineage for state in peers if not conflict(own.lineage, state.lineage))
-    return Decision(
-        Row.INTACT, floor=Position(0, *max(((s.term, s.index) for s in logs), default=(0, 0)))
-    )
+    floor = Position.furthest(*(Position(0, log.term, log.index) for log in logs))
+    return Decision(Row.INTACT, floor=floor)
 
 
 def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:

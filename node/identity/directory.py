@@ -201,7 +201,7 @@ class DataDirectory:
             index, term = backend.applied()
         own = next((each.ID for each in members.list() if each.name == self.config.name), 0)
         state = Description(index, listed(members), members.origin, members.cluster_id, member=own)
-        state.returning = [m.ID for m in members.list() if members.repair_of(m.ID).was_voter]
+        state.returning = members.returning()
         state.lineage, state.past = lineage.summary(), members.past
         state.position = Position(term, term, index)
         return state
@@ -241,7 +241,7 @@ class DataDirectory:
             adopted=members.adopted,
             version=PROTOCOL_VERSION,
             name=self.config.name,
-            returning=[m.ID for m in members.list() if members.repair_of(m.ID).was_voter],
+            returning=members.returning(),
             past=self._replaced.plus(members.past),
         )
 

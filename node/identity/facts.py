@@ -160,6 +160,11 @@ class Description(msgspec.Struct):
         return urls_of(self.members)
 
     @property
+    def listed(self) -> list[Member]:
+        """Its member list, whether it runs or waits."""
+        return self.members or self.seats
+
+    @property
     def voters(self) -> list[Member]:
         return [member for member in self.members if not member.isLearner]
 
@@ -173,6 +178,9 @@ class Description(msgspec.Struct):
 
     def member_at(self, urls: Collection[str]) -> Member | None:
         return next((m for m in self.members if any(url in urls for url in m.peerURLs)), None)
+
+    def is_quorum(self, ids: Collection[int]) -> bool:
+        return sum(voter.ID in ids for voter in self.voters) > len(self.voters) // 2
 
     def has_started(self, member: Member) -> bool:
         """Whether a process may have used this member's ID. A repair's ID belongs to the process

@@ -78,8 +78,7 @@ class Plan(NamedTuple):
         own = self.states[0]
         peers = [each for each in self.states if own.is_same_cluster(each)]
         running = {each.member for each in peers if each.members}
-        voters = max(peers, key=lambda each: each.index).voters
-        has_quorum = sum(voter.ID in running for voter in voters) > len(voters) // 2
+        has_quorum = max(peers, key=lambda each: each.index).is_quorum(running)
         is_kept_out = any(each.sealed_for not in (None, own.origin) for each in self.states)
         return self.restores or is_kept_out or not has_quorum
 
@@ -275,12 +274,11 @@ class Recovery:
 
 def _is_stranger(own: Description, other: Description) -> bool:
     """To a keeper without an origin, only a cluster that does not list it is one."""
-    names = [member.name for member in other.members or other.seats]
+    names = [member.name for member in other.listed]
     is_related = own.is_kin(other) if own.origin else own.name in names or not names
     return bool(other.origin) and not is_related
 
 
 def _members_in(state: Description) -> list[Member]:
     """One that was on its way back to voting counts as a voter."""
-    members = state.members or state.seats
-    return [replace(m, isLearner=False) if m.ID in state.returning else m for m in members]
+    return [replace(m, isLearner=False) if m.ID in state.returning else m for m in state.listed]

@@ -74,7 +74,8 @@ class Start:
     """`draw()` returns a random, nonzero 63-bit number. `salvage()` blocks, and says what can be
     saved from damaged files. `process` identifies this process to its peers.
 
-    `flags` are those of the last decision. `floor` is for this run only.
+    `flags` are those of the last decision. `floor` is for this run only. `_offered` is the origin
+    and the seat for which it has last drawn an ID.
     """
 
     def __init__(
@@ -93,7 +94,7 @@ class Start:
         self._report, self._draw, self._salvage = report, draw, salvage
         self._now = asyncio.get_running_loop().time
         self._switch = birth.Switch(directory)
-        self._offered_to, self._offered_for = 0, 0
+        self._offered: tuple[int, int] | None = None
         directory.had_files, directory.suspicion = memory.had_files, memory.suspicion
         self.flags, self.floor, self.process = Flags.of(self._config), Position(), draw()
         self.survey = Survey(ports, process=self.process, met=memory.met)
@@ -167,8 +168,8 @@ class Start:
         """Each seat of each cluster gets a new ID: the last one may have been used and removed."""
         assert decision.cluster is not None
         offer = decision.cluster.state.origin, decision.seat.ID if decision.seat else 0
-        if offer != (self._offered_to, self._offered_for) or not self.survey.heard.new_id:
-            self._offered_to, self._offered_for = offer
+        if offer != self._offered:
+            self._offered = offer
             self.survey.heard = self.survey.heard._replace(new_id=self._draw())
             if decision.seat:
                 finding = finding_of(self._config, files, decision)
@@ -178,7 +179,8 @@ class Start:
         directory, spec = self._directory, self._source.spec
         listed = spec.members if spec else self._config.initial_cluster
         home = decision.cluster.state.origin if decision.cluster else 0
-        if self._offered_to not in (0, home) and directory.found.condition is Condition.EMPTY:
+        offered_to = self._offered[0] if self._offered else 0
+        if offered_to not in (0, home) and directory.found.condition is Condition.EMPTY:
             log.warning("the cluster that this member belonged to is gone; joining a new one")
         if decision.action is Action.JOIN:
             finding = finding_of(self._config, directory.found, decision)

@@ -151,11 +151,10 @@ class Scaling(Feature):
     async def _is_dropped_by_quorum(self, member: Member) -> bool:
         """Each machine may have its own copy of the spec, and the leader's may be out of date."""
         own = self._description()
-        voters = {each.ID: each.peerURLs for each in own.members if not each.isLearner}
-        urls = [url for number in voters.keys() - {own.member} for url in voters[number]]
+        urls = urls_of(voter for voter in own.voters if own.member != voter.ID)
         states = [own, *(report.state for report in await ask(self._ports, urls))]
         agreeing = {s.member for s in states if s.is_same_cluster(own) and member.ID in s.unlisted}
-        return len(agreeing.intersection(voters)) > len(voters) // 2
+        return own.is_quorum(agreeing)
 
     async def _hand_over(self, spec: Spec) -> None:
         if self._consensus.is_leader:
