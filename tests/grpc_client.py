@@ -18,8 +18,8 @@ import hpack
 
 from esker.node.api.status import CANCELED, INTERNAL, UNAVAILABLE
 from esker.node.codec.protobuf_codec import prefix
-from esker.node.server.grpc.http2 import frames
-from esker.node.server.grpc.http2.frames import (
+from esker.node.http2 import frames
+from esker.node.http2.frames import (
     ACK,
     DEFAULT_WINDOW,
     END_HEADERS,

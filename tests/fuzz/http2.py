@@ -18,12 +18,12 @@ import atheris
 with atheris.instrument_imports(include=["esker", "hpack"]):
     import hpack
 
+    from esker.node.http2 import frames
+    from esker.node.http2.connection import NEED_DATA, Connection
+    from esker.node.http2.events import Data, Headers, Reset
+    from esker.node.http2.frames import END_HEADERS, END_STREAM, ErrorCode, Kind, frame
+    from esker.node.http2.headers import Fields, HeaderParser, ParsedHeaders
     from esker.node.runtime.memory import Account, MemoryBudget
-    from esker.node.server.grpc.http2 import frames
-    from esker.node.server.grpc.http2.connection import NEED_DATA, Connection
-    from esker.node.server.grpc.http2.events import Data, Headers, Reset
-    from esker.node.server.grpc.http2.frames import END_HEADERS, END_STREAM, ErrorCode, Kind, frame
-    from esker.node.server.grpc.http2.headers import Fields, HeaderParser, ParsedHeaders
 
 REQUEST = b"\x20\x83\x86\x84"
 """No header table, `:method POST`, `:scheme http`, `:path /`."""

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from esker.node.api import messages as m
 from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_codec import prefix
-from esker.node.server.grpc.http2.frames import (
+from esker.node.http2.frames import (
     END_HEADERS,
     END_STREAM,
     PREFACE,

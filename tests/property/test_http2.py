@@ -11,11 +11,11 @@ import h2.settings
 from hypothesis import given
 from hypothesis import strategies as st
 
+from esker.node.http2.connection import NEED_DATA, Connection
+from esker.node.http2.events import Data, Headers, Reset
+from esker.node.http2.frames import PREFACE
+from esker.node.http2.headers import HeaderParser
 from esker.node.runtime.memory import Account, MemoryBudget
-from esker.node.server.grpc.http2.connection import NEED_DATA, Connection
-from esker.node.server.grpc.http2.events import Data, Headers, Reset
-from esker.node.server.grpc.http2.frames import PREFACE
-from esker.node.server.grpc.http2.headers import HeaderParser
 
 HEAD = b"\x88"  # :status 200
 TRAILERS = b"\x00\x0bgrpc-status\x010"

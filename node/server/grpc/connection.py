@@ -14,6 +14,9 @@ from math import inf
 
 from esker.node.api.rpcs import Kind
 from esker.node.api.status import RequestFailed
+from esker.node.http2.connection import NEED_DATA, Connection
+from esker.node.http2.events import Data, Headers
+from esker.node.http2.frames import PREFACE, ErrorCode
 from esker.node.server.connections import (
     READ_TIMEOUT_SECONDS,
     WRITE_TIMEOUT_SECONDS,
@@ -21,9 +24,6 @@ from esker.node.server.connections import (
     LingeringConnection,
 )
 from esker.node.server.grpc.call import GrpcCall
-from esker.node.server.grpc.http2.connection import NEED_DATA, Connection
-from esker.node.server.grpc.http2.events import Data, Headers
-from esker.node.server.grpc.http2.frames import PREFACE, ErrorCode
 from esker.node.server.grpc.request import (
     RESPONSE_HEADERS,
     GrpcHead,

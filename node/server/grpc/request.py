@@ -19,7 +19,7 @@ from esker.node.api.status import (
     RequestFailed,
 )
 from esker.node.codec.error_details import status_message
-from esker.node.server.grpc.http2.headers import Fields, HeaderParser
+from esker.node.http2.headers import Fields, HeaderParser
 from esker.node.server.routes import Route
 from esker.node.services.methods import ANONYMOUS, Credentials
 

@@ -15,9 +15,9 @@ from typing import Any
 
 import h11
 
-from esker.node.server.grpc.http2.frames import DEFAULT_WINDOW, FRAME_BYTES
-from esker.node.server.grpc.http2.headers import CONNECTION_HEADERS, Fields
-from esker.node.server.grpc.http2.sender import NO_TRAILERS
+from esker.node.http2.frames import DEFAULT_WINDOW, FRAME_BYTES
+from esker.node.http2.headers import CONNECTION_HEADERS, Fields
+from esker.node.http2.sender import NO_TRAILERS
 from esker.node.server.grpc.messages import RpcConnection
 from esker.node.server.grpc.request import literal
 from esker.node.server.grpc.stream import BACKLOG_BYTES

@@ -10,7 +10,7 @@ from google.protobuf.json_format import MessageToDict
 
 from esker.node.api import messages as m
 from esker.node.codec import protobuf
-from esker.node.server.grpc.http2.frames import (
+from esker.node.http2.frames import (
     PREFACE,
     ErrorCode,
     Kind,

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import StreamReader
 
 from esker.node.api import messages as m
-from esker.node.server.grpc.http2.frames import Kind, frame
+from esker.node.http2.frames import Kind, frame
 from esker.node.server.sniffer import Sniffer
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport

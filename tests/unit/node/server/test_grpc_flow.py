@@ -12,7 +12,7 @@ import pytest
 
 from esker.node.api import messages as m
 from esker.node.api.status import CANCELED, OK
-from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
+from esker.node.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     CLOSED_WINDOWS,

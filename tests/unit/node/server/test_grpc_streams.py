@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from esker.node.api import messages as m
-from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
+from esker.node.http2.frames import PREFACE, Kind, frame
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     END_STREAM,

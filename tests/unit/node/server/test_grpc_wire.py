@@ -9,8 +9,8 @@ import hpack
 import pytest
 
 from esker.node.api import messages as m
-from esker.node.server.grpc.http2.frames import PREFACE, Kind, frame
-from esker.node.server.grpc.http2.headers import HeaderParser, MalformedRequest
+from esker.node.http2.frames import PREFACE, Kind, frame
+from esker.node.http2.headers import HeaderParser, MalformedRequest
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     ACK,

@@ -14,9 +14,9 @@ from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watcher import ResponseQueue
 from esker.node.api import messages as m
 from esker.node.api.messages import CompactionRequest, PutRequest
+from esker.node.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
 from esker.node.server.grpc.call import GrpcCall
 from esker.node.server.grpc.connection import GrpcConnection
-from esker.node.server.grpc.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
 from esker.node.server.streams import Stream
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.watch import WatchSession

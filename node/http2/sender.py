@@ -6,8 +6,7 @@ from collections import OrderedDict, deque
 from collections.abc import Iterable
 from typing import Final
 
-from esker.node.runtime.memory import Account, Hold
-from esker.node.server.grpc.http2.frames import (
+from esker.node.http2.frames import (
     DATA,
     DEFAULT_WINDOW,
     END_HEADERS,
@@ -17,6 +16,7 @@ from esker.node.server.grpc.http2.frames import (
     WINDOW_MAX,
     frame,
 )
+from esker.node.runtime.memory import Account, Hold
 
 WRITE_BYTES_MAX: Final = 1 << 20
 """The data in one write to the socket. The rest stays in its stream, where it is not copied."""

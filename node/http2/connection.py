@@ -26,10 +26,9 @@ from typing import Final
 
 import hpack
 
-from esker.node.runtime.memory import Account
-from esker.node.server.grpc.http2 import frames, headers
-from esker.node.server.grpc.http2.events import Data, Event, Headers, Reset
-from esker.node.server.grpc.http2.frames import (
+from esker.node.http2 import frames, headers
+from esker.node.http2.events import Data, Event, Headers, Reset
+from esker.node.http2.frames import (
     ACK,
     DATA,
     DEFAULT_WINDOW,
@@ -48,9 +47,10 @@ from esker.node.server.grpc.http2.frames import (
     Setting,
     frame,
 )
-from esker.node.server.grpc.http2.guard import Guard
-from esker.node.server.grpc.http2.headers import LIST_BYTES_MAX, HeaderParser, MalformedRequest
-from esker.node.server.grpc.http2.sender import Http2Stream, Sender
+from esker.node.http2.guard import Guard
+from esker.node.http2.headers import LIST_BYTES_MAX, HeaderParser, MalformedRequest
+from esker.node.http2.sender import Http2Stream, Sender
+from esker.node.runtime.memory import Account
 
 CONNECTION_WINDOW: Final = 4 << 20
 """The receive window of the connection. It is replenished as data arrives, so it only has to cover
