@@ -1,8 +1,7 @@
 """The JSON codec of the HTTP API.
 
-A request passes the size check in `json_text`, and is then decoded by `json_strict` or, failing
-that, by the lenient `json_reader`. Responses are converted by `dicts` and encoded by msgspec, in
-slices if they are long.
+A request passes the size check in `json_text`, and is then decoded by `json_reader`. Responses are
+converted by `dicts` and encoded by msgspec, in slices if they are long.
 """
 
 from __future__ import annotations
@@ -27,7 +26,6 @@ from esker.node.api.messages import (
 from esker.node.codec import json_reader
 from esker.node.codec.dicts import Convert, DictConverters
 from esker.node.codec.events import EventEncoder, shared_framer
-from esker.node.codec.json_strict import NOT_CANONICAL, strict_decoder
 from esker.node.codec.json_text import VALUES_MAX, check_values
 from esker.node.codec.long_responses import (
     LISTS,
@@ -65,14 +63,10 @@ so it cannot match anything else in a response.
 
 def decoder(request: type, values_max: int = VALUES_MAX) -> Callable[[bytes], Any]:
     """Return a function that decodes this request type or raises MalformedMessage."""
-    decode_strictly = strict_decoder(request)
 
     def decode(body: bytes) -> Any:
         check_values(body, values_max)
-        try:
-            return decode_strictly(body)
-        except NOT_CANONICAL:
-            return json_reader.read(body, request)
+        return json_reader.read(body, request)
 
     return decode
 

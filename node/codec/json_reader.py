@@ -1,7 +1,4 @@
-"""The lenient JSON decoder, for everything that etcd's gateway accepts.
-
-Canonical requests take the faster path in `node.codec.json_strict`. This decoder handles the rest,
-and produces the error message if a request is invalid.
+"""Decodes JSON requests.
 
 Like etcd, it accepts camelCase names, 64-bit integers as numbers or strings, integers written as
 1.0 or 1e3, enums by name or number, `null` for an absent field, both base64 alphabets with or
@@ -14,46 +11,32 @@ so a misspelled `sort_order` silently has no effect there.
 
 from __future__ import annotations
 
-import json
 import re
-from binascii import a2b_base64
 from decimal import Decimal
 from functools import cache
-from typing import Any, NoReturn, TypeVar
+from typing import Any, Final
+
+import msgspec
 
 from esker.node.api.fields import BOUNDS, Field, FieldKind, camel_case, fields_of
 from esker.node.api.status import MalformedMessage
+from esker.node.codec.json_text import split_messages
 
-Message = TypeVar("Message")
+_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?").fullmatch
+_NUMBER_LENGTH_MAX: Final = 64
+_TO_STANDARD_BASE64: Final = str.maketrans("-_", "+/")
 
-_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-_NUMBER_LENGTH_MAX = 64
-_WHITESPACE = " \t\n\r"
-_URL_TO_STANDARD = str.maketrans("-_", "+/")
-
-
-def _reject_constant(name: str) -> NoReturn:
-    raise MalformedMessage(f"invalid value {name}")
+_parse: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_convert: Final = msgspec.convert
 
 
-def _parse_int(digits: str) -> int | Decimal:
-    # int() takes quadratic time on long strings, and Decimal does not. Such a number fails the
-    # range check later.
-    return int(digits) if len(digits) <= _NUMBER_LENGTH_MAX else Decimal(digits)
-
-
-_SCANNER = json.JSONDecoder(
-    parse_float=Decimal, parse_int=_parse_int, parse_constant=_reject_constant
-)
-
-
-def read(body: bytes, message: type[Message]) -> Message:
+def read(body: bytes, message: type) -> Any:
     """Decode `body`, or raise MalformedMessage."""
     try:
-        text = body.decode().lstrip(_WHITESPACE)
-        if not text:
-            return message()
-        value, _ = _SCANNER.raw_decode(text)
+        try:
+            value = _parse(body)
+        except msgspec.DecodeError:
+            value = _parse(next(split_messages(body), b"{}"))
         return _read_message(value, message)
     except RecursionError:
         raise MalformedMessage("exceeded max depth") from None
@@ -63,84 +46,87 @@ def read(body: bytes, message: type[Message]) -> Message:
         raise MalformedMessage(f"invalid JSON: {error}") from None
 
 
+class _FieldReader:
+    """Checks and converts the JSON value of one field."""
+
+    def __init__(self, field: Field) -> None:
+        self.name = field.name
+        self.oneof = field.oneof
+        self._repeated = field.repeated
+        self._kind = field.kind
+        self._of = field.of
+        self._low, self._high = BOUNDS.get(field.kind, (0, 0))
+
+    def read(self, value: object) -> object:
+        if not self._repeated:
+            return self._item(value)
+        if not isinstance(value, list):
+            raise MalformedMessage(f"expected an array for {self.name}")
+        return [self._item(item) for item in value]
+
+    def _item(self, value: object) -> object:
+        kind = self._kind
+        if kind is FieldKind.BYTES and isinstance(value, str):
+            return self._bytes(value)
+        if kind is FieldKind.MESSAGE:
+            return _read_message(value, self._of)
+        if kind is FieldKind.ENUM and isinstance(value, str):
+            if value not in self._of.__members__:
+                raise MalformedMessage(f"unknown value {value!r} of enum field {self.name}")
+            return int(self._of[value])
+        if self._high:
+            return self._number(value)
+        if (kind is FieldKind.BOOL and isinstance(value, bool)) or (
+            kind is FieldKind.STRING and isinstance(value, str)
+        ):
+            return value
+        raise MalformedMessage(f"invalid value for {kind.name.lower()} field {self.name}")
+
+    def _number(self, value: Any) -> int:
+        if isinstance(value, str) and len(value) <= _NUMBER_LENGTH_MAX and _NUMBER(value):
+            value = _parse(value)
+        if type(value) is not int and type(value) is not Decimal:
+            raise MalformedMessage(f"invalid value for number field {self.name}")
+        # Check the range first, because int() would expand 1e999999 to a million digits.
+        if not self._low <= value <= self._high or value != int(value):
+            raise MalformedMessage(f"value of {self.name} is out of range")
+        return int(value)
+
+    def _bytes(self, text: str) -> object:
+        try:
+            return _convert(text, bytes)
+        except msgspec.ValidationError:
+            if "+" not in text and "/" not in text:
+                text = text.translate(_TO_STANDARD_BASE64)
+        text = text.replace("\r", "").replace("\n", "")
+        try:
+            return _convert(text if "=" in text else text + "=" * (-len(text) % 4), bytes)
+        except msgspec.ValidationError:
+            raise MalformedMessage(f"bad base64 in {self.name}") from None
+
+
 @cache
-def _spellings(message: type) -> dict[str, Field]:
-    fields = fields_of(message)
-    return {camel_case(f.name): f for f in fields} | {f.name: f for f in fields}
+def _readers(message: Any) -> dict[str, _FieldReader]:
+    """Return the reader of each field, under both of its names."""
+    readers = {field.name: _FieldReader(field) for field in fields_of(message)}
+    return {camel_case(name): reader for name, reader in readers.items()} | readers
 
 
-def _read_message(value: Any, message: type[Message]) -> Message:
+def _read_message(value: object, message: Any) -> Any:
     if not isinstance(value, dict):
         raise MalformedMessage(f"expected an object of {message.__name__}")
-    fields = _spellings(message)  # type: ignore[arg-type]  # mypy: "a Struct has no hash".
-    values: dict[str, Any] = {}
+    readers = _readers(message)
+    values: dict[str, object] = {}
     oneof_set = False
     for name, item in value.items():
-        field = fields.get(name)
-        if field is None or item is None:
+        reader = readers.get(name)
+        if reader is None or item is None:
             continue
-        if field.name in values:
-            raise MalformedMessage(f"duplicate field {field.name}")
-        if field.oneof:
+        if reader.name in values:
+            raise MalformedMessage(f"duplicate field {reader.name}")
+        if reader.oneof:
             if oneof_set:
                 raise MalformedMessage(f"more than one member of a oneof in {message.__name__}")
             oneof_set = True
-        values[field.name] = _read_repeated(item, field) if field.repeated else _read(item, field)
+        values[reader.name] = reader.read(item)
     return message(**values)
-
-
-def _read_repeated(value: Any, field: Field) -> list[Any]:
-    if not isinstance(value, list):
-        raise MalformedMessage(f"expected an array for {field.name}")
-    return [_read(item, field) for item in value]
-
-
-def _read(value: Any, field: Field) -> Any:
-    kind = field.kind
-    if kind is FieldKind.MESSAGE:
-        return _read_message(value, field.of)
-    if kind is FieldKind.BYTES:
-        return _read_bytes(value, field)
-    if kind is FieldKind.BOOL and isinstance(value, bool):
-        return value
-    if kind is FieldKind.STRING and isinstance(value, str):
-        # Raises UnicodeEncodeError for a lone surrogate such as \ud800.
-        value.encode()
-        return value
-    if kind is FieldKind.ENUM and isinstance(value, str):
-        try:
-            return int(field.of[value])
-        except KeyError:
-            raise MalformedMessage(f"unknown value {value!r} of enum field {field.name}") from None
-    if kind in BOUNDS:
-        return _read_number(value, field)
-    raise MalformedMessage(f"invalid value for {kind.name.lower()} field {field.name}")
-
-
-def _read_number(value: Any, field: Field) -> int:
-    if isinstance(value, str) and len(value) <= _NUMBER_LENGTH_MAX and _NUMBER.fullmatch(value):
-        value = Decimal(value)
-    if isinstance(value, bool) or not isinstance(value, int | Decimal):
-        raise MalformedMessage(f"invalid value for number field {field.name}")
-    low, high = BOUNDS[field.kind]
-    # Check the range first, because int() would expand 1e999999 to a million digits.
-    if not low <= value <= high or value != int(value):
-        raise MalformedMessage(f"value of {field.name} is out of range")
-    return int(value)
-
-
-def _read_bytes(value: Any, field: Field) -> bytes:
-    if not isinstance(value, str):
-        raise MalformedMessage(f"invalid value for bytes field {field.name}")
-    text = value.replace("\r", "").replace("\n", "")
-    if "-" in text or "_" in text:
-        if "+" in text or "/" in text:
-            raise MalformedMessage(f"mixed base64 alphabets in {field.name}")
-        text = text.translate(_URL_TO_STANDARD)
-    missing = -len(text) % 4
-    if missing and "=" in text:
-        raise MalformedMessage(f"bad base64 padding in {field.name}")
-    try:
-        return a2b_base64(text + "=" * missing, strict_mode=True)
-    except ValueError as error:
-        raise MalformedMessage(f"bad base64 in {field.name}: {error}") from None

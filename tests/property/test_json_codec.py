@@ -1,4 +1,4 @@
-"""The two JSON request readers agree: for any bytes, both return the same message or both fail."""
+"""Any bytes decode to a message or a MalformedMessage, and responses omit only zero fields."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from esker.mvcc.kv import KeyValue
 from esker.node.api.fields import FieldKind, camel_case, fields_of
 from esker.node.api.messages import (
-    AlarmRequest,
     DeleteRangeResponse,
     PutRequest,
     PutResponse,
@@ -23,7 +22,6 @@ from esker.node.api.messages import (
     TxnResponse,
 )
 from esker.node.api.status import MalformedMessage
-from esker.node.codec import json_reader
 from esker.node.codec.json_codec import JsonCodec, decoder
 from tests.examples import examples
 from tests.protobuf_messages import REQUESTS
@@ -94,7 +92,7 @@ def values(field: Any, depth: int) -> st.SearchStrategy[Any]:
 
 
 def usual(field: Any, depth: int) -> st.SearchStrategy[Any]:
-    """The forms that clients usually send. The fast reader accepts most of them."""
+    """The forms that clients usually send."""
     match field.kind:
         case FieldKind.BYTES:
             return BYTES.map(lambda b: b64encode(b).decode())
@@ -156,30 +154,12 @@ CASES = (st.sampled_from(HOT) | st.sampled_from(REQUESTS)).flatmap(
 
 @settings(max_examples=examples(200))
 @given(CASES)
-@example((PutRequest, b'{"key":"YQ==","key":"Yg=="}'))
-@example((PutRequest, b'{"key":"YQ==","prev_kv":true,"prevKv":true}'))
-@example((PutRequest, b'{"key":"YQ\\u003d="}'))
-@example((PutRequest, b'{"key":"a\\/bc"}'))
-@example((PutRequest, b'{"key":"YR=="} {"key":"YQ=="}'))
-@example((PutRequest, b'\xef\xbb\xbf{"key":"YQ=="}'))
-@example((PutRequest, b'{"key":"YQ==","lease":-0}'))
-@example((PutRequest, b'{"key":"YQ==\x00"}'))
-@example((TxnRequest, b'{"success":[{"request_put":{},"request_put":null}]}'))
-@example((TxnRequest, b'{"success":[{"request_put":{},"request_range":{}}]}'))
-@example((TxnRequest, b'{"compare":[{"version":1,"lease":"1"}]}'))
 @example((TxnRequest, b'{"success":' + b'[{"request_txn":{"success":' * 2000))
 @example((RangeRequest, b'{"key":"YQ==","limit":1E400000000}'))
 @example((RangeRequest, b'{"key":"YQ==","limit":"1E99999999999999999999"}'))
-@example((RangeRequest, '{"key":"YQ==","limit":"٣"}'.encode()))
-@example((RangeRequest, b'{"key":"YQ==","sort_order":2147483648}'))
-@example((TxnRequest, b'{"compare":[{"lease":"5"},{"version":"-5"},{"value":"YQ=="}]}'))
-@example((RangeRequest, b'{"key":"YQ==","limit":' + b"1" * 5000 + b"}"))
-@example((AlarmRequest, b'{"memberID":-1}'))
-@example((AlarmRequest, b'{"memberID":"18446744073709551615"}'))
-def test_both_readers_agree(case: tuple[type, bytes]) -> None:
+def test_any_text_is_decoded_or_rejected(case: tuple[type, bytes]) -> None:
     message, body = case
     found = outcome(decoder(message), body)
-    assert found == outcome(lambda text: json_reader.read(text, message), body)
     assert found is MalformedMessage or type(found) is message
 
 

@@ -23,6 +23,7 @@ ACCEPTED: list[tuple[str, Any]] = [
     ('{"key":"YQ","range_end":"_-8"}', m.RangeRequest(b"a", b"\xff\xef")),
     ('{"key":"Y\\nQ==\\r\\n"}', m.RangeRequest(b"a")),
     ('{"rangeEnd":"AA==","keysOnly":true}', m.RangeRequest(range_end=b"\0", keys_only=True)),
+    ('{"key":"YR\\u003d="}', m.RangeRequest(b"a")),
     ('{"KEY":"YQ==","Key":"YQ==","nope":[{}]}', m.RangeRequest()),
     ('{"key":null,"limit":null,"serializable":null}', m.RangeRequest()),
     ('{"limit":5.0,"revision":1e1}', m.RangeRequest(limit=5, revision=10)),
