@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from esker.node.config import values
-from esker.node.runtime.log_rotation import Rotation
+from esker.node.runtime.logs import Rotation
 from esker.units import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
 
 ELECTION_TIMEOUT_MAX_MS = 50_000

@@ -13,7 +13,7 @@ from typing import Any
 from esker.node.config import values
 from esker.node.config.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED
 from esker.node.config.settings import NodeConfig
-from esker.node.runtime.log_rotation import Rotation
+from esker.node.runtime.logs import Rotation
 from esker.units import human_duration
 
 _USAGE = """\

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Collection
 from urllib.parse import urlsplit
 
-from esker.node.runtime.log_rotation import Rotation
+from esker.node.runtime.logs import Rotation
 from esker.raft.net.sockets import check_brackets
 
 BOOLEANS = {

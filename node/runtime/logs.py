@@ -16,8 +16,8 @@ import re
 import sys
 import time
 from collections.abc import Sequence
-
-from esker.node.runtime.log_rotation import Rotation
+from pathlib import Path
+from typing import NamedTuple
 
 LEVELS = {
     "debug": logging.DEBUG,
@@ -33,6 +33,21 @@ STREAMS = ("default", "stderr", "stdout", "systemd/journal")
 
 _OWN_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _BARE = re.compile(r"[^\s\"=\\\x00-\x1f]+")
+
+
+class Rotation(NamedTuple):
+    """`--log-rotation-config-json`, with etcd's names.
+
+    - `maxsize`: rotate at this many megabytes; 0 means 100.
+    - `maxage`, `maxbackups`: maximum age in days and number of backups; 0 keeps all.
+    - `localtime`: use local time instead of UTC in file names.
+    """
+
+    maxsize: int = 100
+    maxage: int = 0
+    maxbackups: int = 0
+    localtime: bool = False
+    compress: bool = False
 
 
 class KeyValueFormatter(logging.Formatter):
@@ -127,8 +142,8 @@ def _handler(output: str, rotation: Rotation | None) -> logging.Handler:
     # Imported here because they add 5 ms to startup and most members log to stderr.
     from logging.handlers import WatchedFileHandler
 
-    from esker.node.runtime.log_rotation import RotatingFile
+    from esker.node.runtime.log_rotation import rotating_handler
 
-    return (
-        RotatingFile(output, rotation) if rotation else WatchedFileHandler(output, encoding="utf-8")
-    )
+    if rotation is None:
+        return WatchedFileHandler(output, encoding="utf-8")  # It follows logrotate's renames.
+    return rotating_handler(Path(output).absolute(), **rotation._asdict())

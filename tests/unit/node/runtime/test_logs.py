@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from esker.node.runtime.log_rotation import Rotation
 from esker.node.runtime.logs import (
     JsonFormatter,
     KeyValueFormatter,
+    Rotation,
     configure,
 )
 
@@ -98,13 +98,11 @@ def test_rotation_compresses_and_prunes_backups(tmp_path: Path, root: logging.Lo
     rotation = Rotation(maxsize=1, maxbackups=2, compress=True)
     configure(level="info", outputs=[str(file)], node="n1", rotation=rotation)
     unrelated = set(threading.enumerate())
-    for name in ("one", "two", "three"):
-        logging.getLogger("esker.test").info(name + "." * (1 << 20))
+    for name in ("one", "two", "three", "four"):
+        logging.getLogger("esker.test").info(name + "." * 600_000)
         for thread in set(threading.enumerate()) - unrelated:
             thread.join()
     kept = sorted(tmp_path.glob("esker-*.log.gz"))
     texts = [gzip.decompress(path.read_bytes()) for path in kept]
     assert [text.count(b"two") for text in texts] == [1, 0]
-    assert not file.exists()
-    logging.getLogger("esker.test").info("four")
     assert "four" in file.read_text()
