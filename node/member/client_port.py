@@ -29,9 +29,11 @@ from esker.node.server.connections import Connections
 from esker.node.server.counters import ApiCounters
 from esker.node.server.grpc.request import GrpcRules
 from esker.node.server.health import Health
+from esker.node.server.http.api import JsonApi
+from esker.node.server.http.pages import Pages
 from esker.node.server.routes import Route, routes_of
 from esker.node.server.server import HttpServer, connections_max
-from esker.node.server.site import Monitoring, Site
+from esker.node.server.site import Site
 from esker.node.services import table
 from esker.node.services.auth import AuthService
 from esker.node.services.claims import Claims
@@ -45,7 +47,6 @@ from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
 from esker.node.services.member_maintenance import MemberMaintenance
-from esker.node.services.methods import Method
 from esker.node.services.range_stream import RangeStreamService
 from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.times import TimesService
@@ -62,6 +63,8 @@ class ClientPort:
     """Everything that serves the clients of one member. `read(now)` extends `history`."""
 
     http: HttpServer
+    calls: Calls
+    api: JsonApi
     tasks: RequestTasks
     history: History
     read: Callable[[float], Reading]
@@ -73,9 +76,8 @@ class ClientPort:
 
     def sweep(self) -> None:
         """End streams that have long lacked a leader, and extend the history. Call every 50 ms."""
-        calls = self.http.clients.calls
-        calls.sweep()
-        if self.history.is_due(now := calls.loop.time()):
+        self.calls.sweep()
+        if self.history.is_due(now := self.calls.loop.time()):
             self.history.add(self.read(now))
 
     async def stop(self, grace: float = 5.0) -> None:
@@ -140,31 +142,32 @@ def new_client_port(parts: Parts) -> ClientPort:
     )
     history, now = History(), loop.time()
     connections = Connections(connections_max(), parts.budget, now, lambda: access.enabled)
-    monitoring = Monitoring(
+    pages = Pages(
+        parts.scheduler,
         Health(consensus, parts.reader, applier.alarms, counters),
         lambda: render(parts.metrics(), parts.histograms, counters),
         partial(_variables, consensus, replica, connections),
         lambda: history.page(loop.time()),
     )
+    origins = OriginPolicy(config.cors, config.host_whitelist, config.advertise_client_urls)
+    api = JsonApi(calls, routes_of(counters.methods, JsonCodec(*encoding)), origins)
+    grpc = _grpc_rules(config, calls, ProtobufCodec(*encoding))
     clients = Site(
-        connections,
-        calls,
-        monitoring,
-        routes=routes_of(counters.methods, JsonCodec(*encoding)),
-        origins=OriginPolicy(config.cors, config.host_whitelist, config.advertise_client_urls),
-        grpc=_grpc_rules(config, counters.methods, ProtobufCodec(*encoding)),
+        connections, parts.scheduler, pages.for_clients, api=api, grpc=grpc, origins=origins
     )
-    scrapers = Site(Connections(sys.maxsize, parts.budget, now, lambda: False), calls, monitoring)
+    unlimited = Connections(sys.maxsize, parts.budget, now, lambda: False)
+    scrapers = Site(unlimited, parts.scheduler, pages.for_monitors, grpc=GrpcRules(calls, []))
     reading = partial(read, replica, parts.histograms, counters, observer)
-    return ClientPort(HttpServer(clients, scrapers), tasks, history, reading)
+    return ClientPort(HttpServer(clients, scrapers), calls, api, tasks, history, reading)
 
 
-def _grpc_rules(config: NodeConfig, methods: Sequence[Method], codec: ProtobufCodec) -> GrpcRules:
+def _grpc_rules(config: NodeConfig, calls: Calls, codec: ProtobufCodec) -> GrpcRules:
     streams_max = config.max_concurrent_streams
     # As in etcd, 0 in either setting switches the pings off.
     pings = config.grpc_keepalive_interval and config.grpc_keepalive_timeout
     return GrpcRules(
-        [Route(method, codec) for method in (*methods, *health_methods())],
+        calls,
+        [Route(method, codec) for method in (*calls.counters.methods, *health_methods())],
         streams_max=0 if streams_max >= 2**32 - 1 else streams_max,
         ping_seconds=config.grpc_keepalive_interval / 1000 if pings else inf,
         pong_seconds=config.grpc_keepalive_timeout / 1000,

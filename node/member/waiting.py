@@ -5,10 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from importlib import import_module
+from functools import partial
 from typing import Protocol
 
 from esker.node.config.settings import NodeConfig
+from esker.node.net.tls import client_listener
+from esker.node.runtime.memory import MemoryBudget
+from esker.node.runtime.scheduler import Scheduler
+from esker.node.server.connections import Connections
+from esker.node.server.http.pages import while_waiting
+from esker.node.server.server import HttpServer, connections_max
+from esker.node.server.site import Site
 
 log = logging.getLogger("esker.member")
 
@@ -20,18 +27,24 @@ REMINDER_SECONDS = 60.0
 
 
 class Port(Protocol):
-    async def stop(self) -> None: ...
+    async def stop(self, grace: float, /) -> None: ...
 
 
 OpenPort = Callable[[NodeConfig, Callable[[], str]], Awaitable[Port]]
 
 
 async def open_waiting_port(config: NodeConfig, state: Callable[[], str]) -> Port:
-    """Start a `WaitingPort`. Importing aiohttp takes several Raft ticks, so a thread does it."""
-    module = await asyncio.to_thread(import_module, "esker.node.server.http.waiting_port")
-    port = module.WaitingPort(config, state)
-    await port.start()
-    return port  # type: ignore[no-any-return]
+    """Listen on the client and metrics URLs with a site that has no path to any RPC, because the
+    member does not know the users yet. At the connection limit, the oldest client has to leave.
+    """
+    loop = asyncio.get_running_loop()
+    budget = MemoryBudget(config.client_memory_bytes, loop.call_soon, loop.time)
+    connections = Connections(connections_max(), budget, loop.time(), lambda: True)
+    site = Site(connections, Scheduler(loop.call_soon, loop.time), partial(while_waiting, state))
+    server = HttpServer(site, site)
+    urls = config.client_urls + config.listen_metrics_urls
+    await server.start(urls, client_listener(config, ("http/1.1", "h2")))
+    return server
 
 
 class Waiting:
@@ -71,4 +84,5 @@ class Waiting:
         """Release the client URLs. Does nothing unless the member is waiting."""
         port, self._port, self._since = self._port, None, None
         if port is not None:
-            await port.stop()
+            await port.stop(0.0)
+            await asyncio.sleep(0)  # A listener releases its address in the next loop iteration.

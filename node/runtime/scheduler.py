@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from esker.node.runtime.memory import Account
 
@@ -28,6 +28,8 @@ at most twice as much. A piece of work is never interrupted, so it can overrun e
 
 _SLICES: Final = 10
 """While other clients are queued, a loop yields after this fraction of ITERATION_SECONDS."""
+
+T = TypeVar("T")
 
 _Work = tuple[Callable[..., object], tuple[object, ...]]
 
@@ -80,6 +82,20 @@ class Scheduler:
         self._queues.setdefault(client, deque()).append((work, arguments))
         self._count += 1
         self._schedule()
+
+    def result_of(self, client: Account, work: Callable[[], T]) -> asyncio.Future[T]:
+        """Like `later`, for a task that needs the result of CPU-bound `work`."""
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        def run() -> None:
+            if not result.cancelled():
+                try:
+                    result.set_result(work())
+                except Exception as error:
+                    result.set_exception(error)
+
+        self.later(client, run)
+        return result
 
     def should_yield(self) -> bool:
         """Whether running work that loops should stop and queue the rest with `later`."""

@@ -162,18 +162,16 @@ class ClientConnection(asyncio.Protocol):
     - `since`: the start of the current state, by `Connections.now`.
     - `_unsent`: covers a full write buffer, or `_response_bytes` if that is more.
     - `_base_bytes`, `_buffer_bytes`: the overhead charged for the connection and its other buffers.
-    - `_is_stream`: it runs inside another connection, whose slot and `account` it uses.
     """
 
     __slots__ = (
-        *("_base_bytes", "_buffer_bytes", "_is_stream", "_reading", "_response_bytes", "_unsent"),
+        *("_base_bytes", "_buffer_bytes", "_reading", "_response_bytes", "_unsent"),
         *("account", "connections", "exchange", "full", "since", "transport"),
     )
 
-    def __init__(self, connections: Connections, account: Account | None = None) -> None:
+    def __init__(self, connections: Connections) -> None:
         self.connections = connections
-        self.account = account or Account(connections.budget)
-        self._is_stream = account is not None
+        self.account = Account(connections.budget)
         self.transport: asyncio.Transport | None = None
         self.exchange: Exchange | None = None
         self.full = False
@@ -195,8 +193,6 @@ class ClientConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport  # type: ignore[assignment]
-        if self._is_stream:
-            return
         if not self.connections.make_room():
             self.refuse()
             return
@@ -305,8 +301,7 @@ class ClientConnection(asyncio.Protocol):
         self.transport = None
         self.connections.open.pop(self, None)
         self.connections.unproven.pop(self, None)
-        if not self._is_stream:
-            self.account.close()
+        self.account.close()
         self.account.refund(self._base_bytes + self._buffer_bytes)
         self._base_bytes = self._buffer_bytes = 0
         self._unsent.release()

@@ -75,7 +75,8 @@ class HttpServer:
                     listening, idle=KEEPALIVE_IDLE_SECONDS, interval=KEEPALIVE_INTERVAL_SECONDS
                 )
             places = " ".join(f"{host}:{port}" for host, port in addresses)
-            log.info("listening for clients", extra={"url": url, "addresses": places})
+            purpose = "probes" if site.grpc is None else "clients"
+            log.info(f"listening for {purpose}", extra={"url": url, "addresses": places})
             bound += addresses
             site.load_app()
         if self._sweeper is None:

@@ -6,12 +6,21 @@ import asyncio
 from collections.abc import Callable
 
 from esker.node.api.status import connection_limit
-from esker.node.server.connections import IDLE_SECONDS, READ_TIMEOUT_SECONDS, ClientConnection
+from esker.node.server.connections import (
+    IDLE_SECONDS,
+    READ_TIMEOUT_SECONDS,
+    ClientConnection,
+    LingeringConnection,
+)
 from esker.node.server.http.connection import HttpConnection
 from esker.node.server.site import Site
 
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\n"
 _TLS_HANDSHAKE = b"\x16"
+_NOT_YET = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+"""What a waiting member says to HTTP/2. A gRPC client sees a failed connection and uses its other
+endpoints, and eskerctl can explain it.
+"""
 
 
 class Sniffer(ClientConnection):
@@ -42,9 +51,13 @@ class Sniffer(ClientConnection):
             self.since = self.connections.now
         self._data += data
         if self._data.startswith(_HTTP2_PREFACE):
+            if site.grpc is None:
+                transport.write(_NOT_YET)
+                self.hand_over(LingeringConnection(self.connections))
+                return
             from esker.node.server.grpc.connection import GrpcConnection
 
-            self._switch_to(GrpcConnection(site, self._user_of(transport)))
+            self._switch_to(GrpcConnection(site, site.grpc, self._user_of(transport)))
         elif self._data.startswith(_TLS_HANDSHAKE):
             site.warn_about_tls(transport)
             self.close()
@@ -65,7 +78,7 @@ class Sniffer(ClientConnection):
             return
         self._set_reading(True)
         protocol, user = site.new_http_protocol(), self._user_of(transport)
-        self._switch_to(HttpConnection(site.connections, site.calls.scheduler, protocol, user))
+        self._switch_to(HttpConnection(site.connections, site.scheduler, protocol, user))
 
     def _switch_to(self, successor: ClientConnection) -> None:
         data, self._data = self._data, b""

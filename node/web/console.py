@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import gzip
 import hashlib
-from functools import cache, cached_property
+from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from aiohttp import web
+from esker.node.web.response import NOT_FOUND, Response
 
 FOLDER = Path(__file__).resolve().with_name("static")
 
@@ -53,48 +54,26 @@ HEADERS = {
 }
 
 
-class Console:
-    """The handlers for the files under FOLDER."""
-
-    @cached_property
-    def _paths(self) -> dict[str, Path]:
-        """Every file that may be served. A lookup here rules out path traversal."""
-        return {
-            path.relative_to(FOLDER).as_posix(): path
-            for path in FOLDER.rglob("*")
-            if path.suffix in CONTENT_TYPES
-        }
-
-    async def root(self, request: web.Request) -> web.Response:
-        """Redirect browsers to the console. Other clients get 404, as they do from etcd."""
-        if request.method == "GET" and "text/html" in request.headers.get("Accept", ""):
-            return web.Response(status=302, headers={"Location": "/ui/", "Vary": "Accept"})
-        return await not_found(request)
-
-    async def file(self, request: web.Request) -> web.Response:
-        require_get(request, or_head=True)
-        path = self._paths.get(request.match_info["file"] or "index.html")
-        if path is None:
-            return await not_found(request)
-        # FileResponse would open a second descriptor per connection, which the connection limit
-        # does not allow for, and would queue behind the member's own work in the thread pool.
-        file = _read(path, path.stat().st_mtime_ns)
-        headers = HEADERS | {"ETag": file.etag, "Vary": "Accept-Encoding"}
-        if file.etag in request.headers.get("If-None-Match", ""):
-            return web.Response(status=304, headers=headers)
-        headers["Content-Type"] = CONTENT_TYPES[path.suffix]
-        if file.gzipped is not None and "gzip" in request.headers.get("Accept-Encoding", ""):
-            return web.Response(body=file.gzipped, headers=headers | {"Content-Encoding": "gzip"})
-        return web.Response(body=file.content, headers=headers)
+def file(name: str, asked: Mapping[str, str]) -> Response:
+    """Respond to a GET of a file under FOLDER. `asked` has the request's headers."""
+    path = _paths().get(name or "index.html")
+    if path is None:
+        return NOT_FOUND
+    found = _read(path, path.stat().st_mtime_ns)
+    headers = HEADERS | {"ETag": found.etag, "Vary": "Accept-Encoding"}
+    if found.etag in asked.get("if-none-match", ""):
+        return Response(304, headers)
+    headers["Content-Type"] = CONTENT_TYPES[path.suffix]
+    if found.gzipped is not None and "gzip" in asked.get("accept-encoding", ""):
+        return Response(200, headers | {"Content-Encoding": "gzip"}, found.gzipped)
+    return Response(200, headers, found.content)
 
 
-def require_get(request: web.Request, *, or_head: bool = False) -> None:
-    if request.method != "GET" and not (or_head and request.method == "HEAD"):
-        raise web.HTTPMethodNotAllowed(request.method, ["GET"], text="Method Not Allowed\n")
-
-
-async def not_found(_request: web.Request) -> web.Response:
-    return web.Response(status=404, text="404 page not found\n")
+@cache
+def _paths() -> dict[str, Path]:
+    """Every file that may be served. A lookup here rules out path traversal."""
+    paths = (path for path in FOLDER.rglob("*") if path.suffix in CONTENT_TYPES)
+    return {path.relative_to(FOLDER).as_posix(): path for path in paths}
 
 
 class _File(NamedTuple):

@@ -37,7 +37,7 @@ MOMENT = 0.02
 
 
 async def _request_types() -> dict[str, type]:
-    routes = LoneMember().client_port.http.clients.routes
+    routes = LoneMember().client_port.api.routes
     return {path: route.method.rpc.request for path, route in routes.items() if path[:4] == "/v3/"}
 
 

@@ -78,7 +78,7 @@ def values(field: Field) -> st.SearchStrategy[Any]:
 
 
 async def _methods(kind: Kind) -> dict[str, Method]:
-    routes = LoneMember().client_port.http.clients.routes
+    routes = LoneMember().client_port.api.routes
     return {
         path: route.method
         for path, route in routes.items()

@@ -30,7 +30,7 @@ from esker.node.api.console_messages import DescribeRequest, DescribeResponse
 from esker.node.api.messages import Response, ResponseHeader, WatchRequest, WatchResponse
 from esker.node.api.status import HTTP_STATUS, INVALID_ARGUMENT, MalformedMessage
 from esker.node.codec.json_codec import JsonCodec, decoder
-from esker.node.web.console import CONTENT_TYPES, HEADERS, Console
+from esker.node.web.console import CONTENT_TYPES, HEADERS, file
 from esker.node.web.origins import OriginPolicy
 from esker.objects.describe import describe
 
@@ -50,7 +50,7 @@ async def serving(source: Source, listener: socket.socket) -> AsyncIterator[str]
     server = _Server(source, token)
     app = web.Application(middlewares=[server.admit], client_max_size=BODY_BYTES_MAX)
     app.router.add_get("/{token}/ui/lib/source.js", server.about)
-    app.router.add_get("/{token}/ui/{file:.*}", Console().file)
+    app.router.add_get("/{token}/ui/{file:.*}", _file)
     app.router.add_get("/{token}/v3/watch", server.watch)
     app.router.add_post("/{token}/v3/{rpc:.*}", server.call)
     runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
@@ -116,6 +116,11 @@ class _Server:
                 else:
                     await browser.send_json({"error": _error(error)})
         return browser
+
+
+async def _file(request: web.Request) -> web.Response:
+    found = file(request.match_info["file"], request.headers)
+    return web.Response(status=found.status, headers=found.headers, body=found.body)
 
 
 async def _relay(

@@ -4,7 +4,7 @@
 
 Each RPC has its own HTTP/2 stream. All responses that become ready in one loop iteration share one
 write. A connection can have 100,000 RPCs, so every loop over them goes through the scheduler.
-A request that is not gRPC is handed to aiohttp (`node.server.http.over_http2`).
+A request that is not gRPC becomes an `HttpStream`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from esker.node.server.grpc.call import GrpcCall
 from esker.node.server.grpc.request import (
     RESPONSE_HEADERS,
     GrpcHead,
+    GrpcRules,
     parse_timeout,
     trailers,
 )
@@ -49,14 +50,14 @@ class GrpcConnection(ClientConnection):
     """
 
     __slots__ = (
-        *("_flushing", "_http2", "_parsing", "_pinged", "_preface", "_rpcs"),
+        *("_flushing", "_http2", "_parsing", "_pinged", "_preface", "_rpcs", "_rules"),
         *("_site", "_sweeping", "_user", "calls", "received_at"),
     )
 
-    def __init__(self, site: Site, user: str) -> None:
+    def __init__(self, site: Site, rules: GrpcRules, user: str) -> None:
         super().__init__(site.connections)
-        rules = site.grpc
-        self.calls = site.calls
+        self.calls = rules.calls
+        self._rules = rules
         self._site = site
         self._http2 = Connection(rules.headers, self.account, streams_max=rules.streams_max)
         self._preface = PREFACE
@@ -132,8 +133,8 @@ class GrpcConnection(ClientConnection):
             except RequestFailed as error:
                 head = GrpcHead(None, rejection=error.status, status=400)
         if head.http is not None:
-            stream = self._rpcs[stream_id] = HttpStream(self._site, self, stream_id, self._user)
-            stream.begin(head.http, has_body=not request.ended)
+            stream = HttpStream(self._site, self, stream_id, self._user, head.http)
+            self._rpcs[stream_id] = stream
             stream.feed(b"", last=request.ended)
             return
         if head.route is None:
@@ -266,7 +267,7 @@ class GrpcConnection(ClientConnection):
                     self.reset(stream_id)
             yield
         self._sweeping = False
-        silence, rules = now - self.since, self._site.grpc
+        silence, rules = now - self.since, self._rules
         if self.full:
             # A client that only watches may stop reading for as long as the budget has room.
             if silence > WRITE_TIMEOUT_SECONDS and not only_endless:

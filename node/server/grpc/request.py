@@ -20,6 +20,7 @@ from esker.node.api.status import (
 )
 from esker.node.codec.error_details import status_message
 from esker.node.http2.headers import Fields, HeaderParser
+from esker.node.server.calls import Calls
 from esker.node.server.routes import Route
 from esker.node.services.methods import ANONYMOUS, Credentials
 
@@ -122,12 +123,14 @@ class GrpcRules:
 
     def __init__(
         self,
+        calls: Calls,
         routes: Iterable[Route],
         *,
         streams_max: int = 0,
         ping_seconds: float = 7200.0,
         pong_seconds: float = 20.0,
     ) -> None:
+        self.calls = calls
         self.headers = HeaderParser(self._parse)
         self.streams_max = streams_max
         self.ping_seconds = ping_seconds

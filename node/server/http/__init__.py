@@ -1,5 +1,9 @@
-"""HTTP/1.1 on aiohttp: the JSON API, WebSockets, health checks, metrics and the web console.
+"""Plain HTTP: the JSON API, health checks, metrics and the web console.
 
-Importing aiohttp takes a few hundred milliseconds, so `Site` imports `app` in a thread once the
-member is listening. The rest of the member may import only `connection`, which does not need it.
+    HTTP/1.1 ──► connection ──► aiohttp ──► over_http1 ──┐
+                                                         ├──► Request ──► api, pages ──► Response
+    HTTP/2   ──► node.server.grpc ────────► over_http2 ──┘
+
+Importing aiohttp takes a few hundred milliseconds, so `Site` imports `over_http1` in a thread once
+the member is listening. No other module may import that or `websocket`.
 """

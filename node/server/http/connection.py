@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from esker.node.runtime.callbacks import wait_for_callback
-from esker.node.runtime.memory import SMALL_BYTES, Account, Hold
+from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.server.connections import (
     BODY_BYTES_PER_SECOND_MIN,
@@ -23,8 +23,6 @@ from esker.node.server.connections import (
     Connections,
     Exchange,
 )
-
-T = TypeVar("T")
 
 _HEAD_BYTES = 4096
 """The assumed size of a request line and its headers, because aiohttp does not report it."""
@@ -81,9 +79,8 @@ class HttpConnection(ClientConnection):
         scheduler: Scheduler,
         aiohttp: asyncio.Protocol,
         user: str,
-        account: Account | None = None,
     ) -> None:
-        super().__init__(connections, account)
+        super().__init__(connections)
         self._scheduler = scheduler
         self._aiohttp = aiohttp
         self.user = user
@@ -191,20 +188,6 @@ class HttpConnection(ClientConnection):
         self.charge_response(0)
         if not self.full:
             self.since = self.connections.now
-
-    def schedule(self, work: Callable[[], T]) -> asyncio.Future[T]:
-        """Run CPU-bound `work` when the scheduler next serves this client."""
-        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-
-        def run() -> None:
-            if not result.cancelled():
-                try:
-                    result.set_result(work())
-                except Exception as error:
-                    result.set_exception(error)
-
-        self._scheduler.later(self.account, run)
-        return result
 
     # -- timeouts and shutdown
 

@@ -1,184 +1,170 @@
-"""Serves a plain HTTP request that arrives on an HTTP/2 connection, as it does from most proxies.
-
-aiohttp speaks only HTTP/1.1, so each such stream looks to it like a connection with one request:
-
-    HEADERS, DATA ──► h11 ──► HttpConnection ──► aiohttp ──► h11 ──► HEADERS, DATA
-
-h11 also rejects whatever would mean something else in HTTP/1.1, such as a space in the path.
-"""
+"""Carries a plain HTTP request over HTTP/2, which is how most proxies send it."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from math import inf
-from typing import Any
-
-import h11
+from urllib.parse import unquote
 
 from esker.node.http2.frames import DEFAULT_WINDOW, FRAME_BYTES
-from esker.node.http2.headers import CONNECTION_HEADERS, Fields
+from esker.node.http2.headers import Fields
 from esker.node.http2.sender import NO_TRAILERS
+from esker.node.runtime.callbacks import wait_for_callback
+from esker.node.runtime.memory import Hold
+from esker.node.server.connections import (
+    BODY_BYTES_PER_SECOND_MIN,
+    READ_TIMEOUT_SECONDS,
+    WRITE_TIMEOUT_SECONDS,
+    Exchange,
+)
 from esker.node.server.grpc.messages import RpcConnection
 from esker.node.server.grpc.request import literal
 from esker.node.server.grpc.stream import BACKLOG_BYTES
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.http.request import BodyTooLarge, Request
 from esker.node.server.site import Site
 
-_STREAM_BYTES = 24 << 10
-"""The memory of aiohttp's protocol, parser and tasks for one request."""
+log = logging.getLogger("esker.http")
+
+_STREAM_BYTES = 8 << 10
+"""The memory of one request and its task, without the headers."""
+_FIELD_BYTES = 200
 
 
-class HttpStream(asyncio.Transport):
-    """One request. To the HTTP/2 connection it is an RPC, and to aiohttp a transport.
+class HttpStream:
+    """One request. To the HTTP/2 connection it is an RPC, and to its handler a `Channel`.
 
-    It takes no connection slot, and its memory is charged to the HTTP/2 connection.
-
-    - `_http`: None until aiohttp has been imported. `_early` is the input until then.
-    - `_is_paused`: aiohttp wants no input, so the client gets no further window.
+    - `_body`: what has arrived of the body, which `_inbound` covers. `_ended`: that is all of it.
+    - `_since`: when the client began to send the body or stopped reading, or else infinity.
+    - `_changed`: set when data has arrived or the backlog has drained.
     """
 
     deadline = inf
 
-    def __init__(self, site: Site, connection: RpcConnection, stream_id: int, user: str) -> None:
-        super().__init__()
+    def __init__(
+        self, site: Site, connection: RpcConnection, stream_id: int, user: str, fields: Fields
+    ) -> None:
         assert connection.transport is not None
         self._site, self._connection, self._stream_id = site, connection, stream_id
-        self._user = user
-        self._outer = connection.transport
-        self._h11 = h11.Connection(h11.CLIENT)
-        self._http: HttpConnection | None = None
-        self._early = bytearray()
-        self._charged = 0
-        self._is_paused = self._is_closed = False
+        self.account, self.user = connection.account, user
+        self.tls = connection.transport.get_extra_info("sslcontext") is not None
+        self.full = self._ended = False
+        self._headers = {_text(name): _text(value) for name, value in reversed(fields)}
+        self._body = bytearray()
+        self._inbound, self._outbound = Hold(self.account), Hold(self.account)
+        self._since = inf
+        self._changed = asyncio.Event()
+        self._exchange: Exchange | None = None
+        self._overhead = _STREAM_BYTES + sum(_FIELD_BYTES + 4 * len(a + b) for a, b in fields)
+        self.account.charge(self._overhead)
+        self._task: asyncio.Task[None] | None = asyncio.create_task(self._serve())
+
+    async def _serve(self) -> None:
+        site, headers = self._site, self._headers
+        headers["host"] = headers.get(":authority") or headers.get("host", "")
+        path, _, query = headers.get(":path", "").partition("?")
+        request = Request(headers[":method"], unquote(path), query, headers, self, self._read_body)
+        try:
+            response = site.screen(request) or await site.respond(request)
+            fields = {":status": str(response.status), **site.headers_of(request, response)}
+            head = b"".join(literal(a.lower().encode(), b.encode()) for a, b in fields.items())
+            if len(head) >= FRAME_BYTES:
+                raise ConnectionError("the client's headers are too long to echo")
+            self._send(head, b"" if request.method == "HEAD" else response.body)
+            while response.next_chunk and (chunk := await response.next_chunk()) is not None:
+                self._send(b"", chunk)
+                del chunk  # Do not hold it while an idle watch waits for the next one.
+                while self.full:
+                    await self._wait()
+        except Exception as error:
+            if not isinstance(error, ConnectionError):
+                log.exception("a request failed")
+            self._task = None
+            self.expire()
+        else:
+            self._connection.send(self._stream_id, b"", b"", NO_TRAILERS)
+            self._connection.remove(self._stream_id)
+            self._task = None
+            self.abandon()
+
+    async def _read_body(self, limit: int) -> bytes:
+        length = int(self._headers.get("content-length", 0))
+        if length > limit:
+            raise BodyTooLarge(length)
+        if length > self._inbound.size and not self._inbound.try_resize(length):
+            await wait_for_callback(lambda granted: self._inbound.wait(length, granted))
+        if self._headers.get("expect", "").lower() == "100-continue":
+            self._send(literal(b":status", b"100"), b"")
+        self._since = self._site.connections.now
+        while not self._ended and len(self._body) <= limit:
+            self._connection.allow(self._stream_id, DEFAULT_WINDOW // 2)
+            await self._wait()
+        self._since = inf
+        if len(self._body) > limit:
+            raise BodyTooLarge(len(self._body))
+        body, self._body = bytes(self._body), bytearray()
+        self._inbound.release()
+        return body
+
+    def _send(self, head: bytes, data: bytes) -> None:
+        if self._connection.send(self._stream_id, head, data) > BACKLOG_BYTES:
+            self.full, self._since = True, self._site.connections.now
+            if self._exchange is not None:
+                self._exchange.pause()
+
+    async def _wait(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
+
+    # -- `Channel`
+
+    def begin(self, exchange: Exchange) -> None:
+        self._exchange = exchange
+
+    def charge_response(self, size: int) -> None:
+        self._outbound.resize(size)
 
     # -- called by the HTTP/2 connection
 
-    def begin(self, fields: Fields, *, has_body: bool) -> None:
-        try:
-            self._early += self._h11.send(_request_of(fields, has_body=has_body))
-        except h11.LocalProtocolError:
-            self._send(literal(b":status", b"400"), b"", NO_TRAILERS)
-            self._finish()
-            return
-        self._charged = _STREAM_BYTES + 4 * len(self._early)
-        self._connection.account.charge(self._charged)
-        if (app := self._site.load_app()).done():
-            self._connect()
-        else:
-            app.add_done_callback(lambda _: self._connect())
-
-    def _connect(self) -> None:
-        site, account = self._site, self._connection.account
-        if self._is_closed or site.new_http_protocol is None:
-            self.abort()
-            return
-        self._http = HttpConnection(
-            site.connections, site.calls.scheduler, site.new_http_protocol(), self._user, account
-        )
-        self._http.connection_made(self)
-        self._pass_on(b"")
-
     def feed(self, data: bytes, *, last: bool) -> None:
-        if not self._is_closed:
-            encoded = self._h11.send(h11.Data(data)) if data else b""
-            self._pass_on(encoded + self._h11.send(h11.EndOfMessage()) if last else encoded)
-
-    def _pass_on(self, data: bytes) -> None:
-        self._early += data
-        if self._http is not None and self._early:
-            data, self._early = bytes(self._early), bytearray()
-            self._http.data_received(data)
-            if not self._is_paused:
-                self.resume_reading()
+        self._body += data
+        self._ended = last
+        if len(self._body) > self._inbound.size:
+            self._inbound.resize(len(self._body))
+        self._changed.set()
 
     def resume(self) -> None:
-        if self._http is not None and self._http.full:
-            self._http.resume_writing()
+        if self.full:
+            self.full, self._since = False, inf
+            self._changed.set()
+            if self._exchange is not None:
+                self._exchange.resume()
 
     @property
     def endless(self) -> bool:
-        exchange = self._http.exchange if self._http else None
-        return exchange is not None and exchange.endless
+        return self._exchange is not None and self._exchange.endless
 
     def timed_out(self, now: float) -> bool:
-        """The timeouts are those of HTTP/1.1, which end the stream through `abort`."""
-        if self._http is not None:
-            self._http.sweep(now)
-        return False
+        """Whether the client is taking too long to send the request or to read the response."""
+        if self.full:
+            allowed = self._exchange.write_timeout if self._exchange else WRITE_TIMEOUT_SECONDS
+        else:
+            allowed = READ_TIMEOUT_SECONDS + self._inbound.size / BODY_BYTES_PER_SECOND_MIN
+        return now - self._since > allowed
+
+    def expire(self) -> None:
+        self._connection.reset(self._stream_id)
 
     def abandon(self) -> None:
-        if not self._is_closed:
-            self._is_closed = True
-            self._connection.account.refund(self._charged)
-            if self._http is not None:
-                self._site.calls.loop.call_soon(self._http.connection_lost, None)
-
-    # -- called by aiohttp and `HttpConnection`
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        if data:
-            self._h11.receive_data(bytes(data))
-        while not self._is_closed and isinstance(event := self._h11.next_event(), h11.Event):
-            match event:
-                case h11.Response() | h11.InformationalResponse():
-                    self._send(_block_of(event), b"")
-                case h11.Data():
-                    self._send(b"", bytes(event.data))
-                case h11.EndOfMessage():
-                    self._send(b"", b"", NO_TRAILERS)
-                    self._finish()
-
-    def _send(self, headers: bytes, data: bytes, trailers: bytes = b"") -> None:
-        if len(headers) >= FRAME_BYTES:
-            self.abort()  # Only a client's own headers, when they are echoed, can be that long.
-            return
-        backlog = self._connection.send(self._stream_id, headers, data, trailers)
-        if backlog > BACKLOG_BYTES and self._http is not None and not self._http.full:
-            self._http.pause_writing()
-
-    def _finish(self) -> None:
-        self._connection.remove(self._stream_id)
-        self.abandon()
-
-    def abort(self) -> None:
-        if not self._is_closed:
-            self._connection.reset(self._stream_id)
-
-    close = expire = abort
-
-    def is_closing(self) -> bool:
-        return self._is_closed
-
-    def pause_reading(self) -> None:
-        self._is_paused = True
-
-    def resume_reading(self) -> None:
-        self._is_paused = False
-        self._connection.allow(self._stream_id, DEFAULT_WINDOW // 2)
-
-    def get_write_buffer_size(self) -> int:
-        return 0  # The stream's backlog is charged already.
-
-    def get_protocol(self) -> asyncio.BaseProtocol:
-        assert self._http is not None
-        return self._http
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        return default if name == "socket" else self._outer.get_extra_info(name, default)
+        if self._task is not None:
+            self._task.cancel()
+        if self._exchange is not None:
+            self._exchange.abandon()
+        self.account.refund(self._overhead)
+        self._task, self._exchange, self._overhead = None, None, 0
+        self._inbound.release()
+        self._outbound.release()
 
 
-def _request_of(fields: Fields, *, has_body: bool) -> h11.Request:
-    """Raises h11.LocalProtocolError."""
-    named = dict(fields)
-    headers = [(b"host", named.get(b":authority") or named.get(b"host", b""))]
-    headers += [(name, value) for name, value in fields if name[:1] != b":" and name != b"host"]
-    if has_body and b"content-length" not in named:
-        headers.append((b"transfer-encoding", b"chunked"))
-    return h11.Request(method=named[b":method"], target=named.get(b":path", b""), headers=headers)
-
-
-def _block_of(response: h11.Response | h11.InformationalResponse) -> bytes:
-    fields = [(b":status", b"%d" % response.status_code), *response.headers]
-    return b"".join(
-        literal(name, value) for name, value in fields if name not in CONNECTION_HEADERS
-    )
+def _text(value: bytes) -> str:
+    return value.decode("utf-8", "surrogateescape")

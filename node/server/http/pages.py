@@ -1,82 +1,102 @@
-"""The endpoints that need no authentication: health checks, metrics, version and variables."""
+"""The endpoints that need no authentication, with etcd's status codes and content types."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+from urllib.parse import parse_qs
 
-import msgspec
-from aiohttp import web
-from aiohttp.typedefs import Handler
-
+from esker.node.api.status import UNAVAILABLE
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION, VERSION
-from esker.node.server.http.request import connection_of
-from esker.node.web.console import not_found, require_get
+from esker.node.runtime.scheduler import Scheduler
+from esker.node.server.health import Health
+from esker.node.server.http.request import Request
+from esker.node.web import console
+from esker.node.web.response import NOT_FOUND, ONLY_GET, Response, json, text
 
-if TYPE_CHECKING:
-    from esker.node.server.site import Site
+_METRICS = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
 
-METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-
-VERSIONS = {
+_VERSIONS = {
     "etcdserver": API_VERSION,
     "etcdcluster": CLUSTER_VERSION,
     "storage": STORAGE_VERSION,
     "esker": VERSION,
 }
 
-
-class Pages:
-    """The handlers, with etcd's status codes and content types."""
-
-    def __init__(self, site: Site) -> None:
-        self._monitoring = site.monitoring
-
-    async def health(self, request: web.Request) -> web.Response:
-        require_get(request)
-        query = request.query
-        reason = await self._monitoring.health.health(
-            query.getall("exclude", ()), serializable=query.get("serializable") == "true"
-        )
-        body = msgspec.json.encode({"health": "false" if reason else "true", "reason": reason})
-        return web.Response(status=503 if reason else 200, text=body.decode())
-
-    async def checks(self, request: web.Request) -> web.Response:
-        """Run all checks of /livez or /readyz, or only the one named in the path."""
-        require_get(request)
-        report = await self._monitoring.health.report(
-            request.match_info["page"],
-            request.query.getall("exclude", ()),
-            only=request.match_info.get("check", ""),
-            verbose="verbose" in request.query,
-        )
-        if report is None:
-            return await not_found(request)
-        return web.Response(status=200 if report.ok else 503, text=report.text)
-
-    async def metrics(self, request: web.Request) -> web.Response:
-        require_get(request, or_head=True)
-        body = await connection_of(request).schedule(self._monitoring.metrics)
-        return web.Response(body=body, headers={"Content-Type": METRICS_TYPE})
-
-    async def version(self, request: web.Request) -> web.Response:
-        require_get(request)
-        return _json(VERSIONS)
-
-    async def variables(self, request: web.Request) -> web.Response:
-        require_get(request)
-        return _json(await connection_of(request).schedule(self._monitoring.variables))
-
-    async def history(self, request: web.Request) -> web.Response:
-        require_get(request)
-        return _json(await connection_of(request).schedule(self._monitoring.history))
+_WAITING_METRICS = b"""\
+# HELP esker_member_waiting 1 while this member waits for its cluster and serves no clients.
+# TYPE esker_member_waiting gauge
+esker_member_waiting 1
+# HELP etcd_server_has_leader 1 if this member has a leader.
+# TYPE etcd_server_has_leader gauge
+etcd_server_has_leader 0
+"""
 
 
-def redirect(location: str) -> Handler:
-    async def handler(_request: web.Request) -> web.Response:
-        return web.Response(status=301, headers={"Location": location})
+class Pages(NamedTuple):
+    """The sources of the health checks, /metrics, /debug/vars and /debug/history."""
 
-    return handler
+    scheduler: Scheduler
+    health: Health
+    metrics: Callable[[], bytes]
+    variables: Callable[[], Mapping[str, object]]
+    history: Callable[[], Mapping[str, object]]
+
+    async def for_clients(self, request: Request) -> Response:
+        """Serve a page on a client URL."""
+        method, path = request.method, request.path
+        if path in ("/v3", "/ui"):
+            return Response(301, {"Location": f"{path}/"})
+        if path == "/" and method == "GET" and "text/html" in request.headers.get("accept", ""):
+            return Response(302, {"Location": "/ui/", "Vary": "Accept"})
+        if path.startswith("/ui/"):
+            is_read = method in ("GET", "HEAD")
+            return console.file(path.removeprefix("/ui/"), request.headers) if is_read else ONLY_GET
+        source = {
+            "/version": _VERSIONS.copy,
+            "/debug/vars": self.variables,
+            "/debug/history": self.history,
+        }.get(path)
+        if source is None:
+            return await self.for_monitors(request)
+        if method != "GET":
+            return ONLY_GET
+        return json(await self.scheduler.result_of(request.channel.account, source))
+
+    async def for_monitors(self, request: Request) -> Response:
+        """Serve a page on a metrics URL."""
+        page, _, check = request.path.removeprefix("/").partition("/")
+        if page not in ("livez", "readyz") and request.path not in ("/health", "/metrics"):
+            return NOT_FOUND
+        if request.method != "GET" and (request.method, page) != ("HEAD", "metrics"):
+            return ONLY_GET
+        if page == "metrics":
+            body = await self.scheduler.result_of(request.channel.account, self.metrics)
+            return Response(200, _METRICS, body)
+        query = parse_qs(request.query, keep_blank_values=True)
+        exclude = query.get("exclude", ())
+        if page == "health":
+            serializable = query.get("serializable", [""])[0] == "true"
+            return _health(await self.health.health(exclude, serializable=serializable))
+        report = await self.health.report(page, exclude, only=check, verbose="verbose" in query)
+        return NOT_FOUND if report is None else text(report.text, 200 if report.ok else 503)
 
 
-def _json(value: object) -> web.Response:
-    return web.Response(body=msgspec.json.encode(value), content_type="application/json")
+async def while_waiting(state: Callable[[], str], request: Request) -> Response:
+    """Serve probes for a member that is waiting for `state()`, and reject everything else."""
+    reason = f"this member is waiting for {state()}"
+    return {
+        "livez": text("ok\n"),
+        "readyz": text(f"[-]cluster_state failed: {reason}\n", 503),
+        "health": _health(reason),
+        "metrics": Response(200, _METRICS, _WAITING_METRICS),
+        "version": json(_VERSIONS),
+    }.get(
+        request.path.removeprefix("/").partition("/")[0],
+        json({"code": UNAVAILABLE, "message": f"esker: {reason}"}, 503),
+    )
+
+
+def _health(reason: str) -> Response:
+    page = json({"health": "false" if reason else "true", "reason": reason})
+    return text(page.body.decode(), 503 if reason else 200)

@@ -1,13 +1,12 @@
-"""Extracts the connection, the body and the credentials from an aiohttp request."""
+"""An HTTP request, whichever protocol has carried it."""
 
 from __future__ import annotations
 
-from typing import cast
+from collections.abc import Awaitable, Callable, Mapping
+from typing import NamedTuple, Protocol
 
-from aiohttp import web
-
-from esker.node.runtime.memory import SMALL_BYTES
-from esker.node.server.http.connection import HttpConnection
+from esker.node.runtime.memory import Account
+from esker.node.server.connections import Exchange
 from esker.node.services.methods import Credentials
 from esker.node.web.origins import OriginPolicy
 
@@ -20,48 +19,44 @@ class BodyTooLarge(Exception):
         self.size = size
 
 
-def connection_of(request: web.Request) -> HttpConnection:
-    transport = request.transport
-    if transport is None or transport.is_closing():
-        raise ConnectionResetError("the connection is closing")
-    return cast(HttpConnection, transport.get_protocol())
+class Channel(Protocol):
+    """An HTTP/1.1 connection or an HTTP/2 stream. `HttpConnection` documents these members."""
+
+    account: Account
+    user: str
+    tls: bool
+    full: bool
+
+    def begin(self, exchange: Exchange, /) -> None: ...
+
+    def charge_response(self, size: int, /) -> None: ...
 
 
-async def read_body(request: web.Request, connection: HttpConnection, limit: int) -> bytes:
-    """Read the whole body, under the connection's read timeout. Raises BodyTooLarge."""
-    content, length = request.content, request.content_length or 0
-    if length > limit:
-        raise BodyTooLarge(length)
-    connection.announced_bytes = length or 1
-    if length > SMALL_BYTES:
-        await connection.reserve(length)
-    body = bytearray()
-    while not content.at_eof():
-        body += await content.readany()
-        if len(body) > limit:
-            raise BodyTooLarge(len(body))
-    connection.received(len(body))
-    return bytes(body)
+class Request(NamedTuple):
+    """Look up `headers` in lowercase. `read_body(limit)` raises BodyTooLarge."""
+
+    method: str
+    path: str
+    query: str
+    headers: Mapping[str, str]
+    channel: Channel
+    read_body: Callable[[int], Awaitable[bytes]]
 
 
-def credentials_of(
-    request: web.Request, connection: HttpConnection, policy: OriginPolicy | None
-) -> Credentials:
+def credentials_of(request: Request, policy: OriginPolicy) -> Credentials:
     """Return the token and the certificate's user.
 
     Like etcd's gateway, accept the token in `Authorization` or `Grpc-Metadata-Token`. A browser
     cannot set headers on a WebSocket, so it sends the token as a subprotocol.
     """
-    headers = request.headers
-    token = headers.get("Grpc-Metadata-Token") or headers.get("Authorization", "")
-    if not token and "Sec-WebSocket-Protocol" in headers:
-        scheme, _, rest = headers["Sec-WebSocket-Protocol"].partition(",")
+    headers, user, tls = request.headers, request.channel.user, request.channel.tls
+    token = headers.get("grpc-metadata-token") or headers.get("authorization", "")
+    if not token and "sec-websocket-protocol" in headers:
+        scheme, _, rest = headers["sec-websocket-protocol"].partition(",")
         token = rest.split(",")[0] if scheme.strip() == "Bearer" else ""
-    if not token.isascii():  # aiohttp decodes invalid UTF-8 to surrogates, which do not encode.
+    if not token.isascii():  # Invalid UTF-8 was decoded to surrogates, which do not encode.
         token = token.encode("ascii", "replace").decode()
-    user = connection.user
-    if user and policy:
-        trusted = policy.trusts(headers.get("Origin"), headers.get("Host", ""), tls=connection.tls)
-        user = user if trusted else ""
-    needs_leader = headers.get("Grpc-Metadata-Hasleader") == "true"
+    if user and not policy.trusts(headers.get("origin"), headers.get("host", ""), tls=tls):
+        user = ""
+    needs_leader = headers.get("grpc-metadata-hasleader") == "true"
     return Credentials(token.removeprefix("Bearer ").strip(), user, needs_leader)

@@ -1,4 +1,4 @@
-"""Connects a streaming RPC, which sends from callbacks, to the aiohttp handler that writes."""
+"""Connects a streaming RPC, which sends from callbacks, to the HTTP handler that writes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import deque
 
 from esker.node.api.status import ErrorStatus
 from esker.node.server.calls import Calls
-from esker.node.server.http.connection import HttpConnection
+from esker.node.server.http.request import Channel
 from esker.node.server.routes import Route
 from esker.node.server.streams import Stream
 
@@ -25,13 +25,13 @@ class JsonStream(Stream):
     """
 
     __slots__ = (
-        *("_changed", "_connection", "_outbox", "_outbox_bytes", "_ready", "_sent"),
+        *("_changed", "_channel", "_outbox", "_outbox_bytes", "_ready", "_sent"),
         *("complete", "rejection"),
     )
 
-    def __init__(self, calls: Calls, route: Route, connection: HttpConnection) -> None:
-        super().__init__(calls, route, connection.account)
-        self._connection = connection
+    def __init__(self, calls: Calls, route: Route, channel: Channel) -> None:
+        super().__init__(calls, route, channel.account)
+        self._channel = channel
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
         self._changed = asyncio.Event()
@@ -41,18 +41,29 @@ class JsonStream(Stream):
 
     # -- called by the handler
 
-    async def next_message(self) -> bytes | None:
-        """Wait for the next encoded response. Return None when the stream has ended."""
-        while not self._outbox:
-            if self.complete or self._closed:
-                return None
+    async def wait_for_message(self) -> None:
+        """Wait until there is a response, or the stream has ended."""
+        while not (self._outbox or self.complete or self._closed):
             self._changed.clear()
-            if self.full and not self._connection.full:
+            if self.full and not self._channel.full:
                 super().resume()
             else:
                 await self._changed.wait()
+
+    async def next_message(self) -> bytes | None:
+        """Wait for the next encoded response. Return None when the stream has ended."""
+        await self.wait_for_message()
+        if not self._outbox:
+            return None
         message = self._outbox.popleft()
         self._charge_outbox(-len(message))
+        return message
+
+    async def next_chunk(self) -> bytes | None:
+        """Like `next_message`, but raise ConnectionError if the stream was cut off."""
+        message = await self.next_message()
+        if message is None and not self.complete:
+            raise ConnectionResetError("the stream was abandoned")
         return message
 
     async def wait_until_ready(self) -> None:
@@ -62,7 +73,7 @@ class JsonStream(Stream):
 
     def _charge_outbox(self, growth: int) -> None:
         self._outbox_bytes += growth
-        self._connection.charge_response(self._outbox_bytes)
+        self._channel.charge_response(self._outbox_bytes)
 
     # -- called by the connection
 

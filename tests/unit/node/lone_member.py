@@ -40,7 +40,7 @@ from tests.unit.node.apply_fixture import Machine
 
 # A member imports this in a thread. Under pytest that can be slow, and it would run pytest's import
 # hook concurrently with the test, so import it up front.
-import_module("esker.node.server.http.app")
+import_module("esker.node.server.http.over_http1")
 
 MEMBER = 5
 TERM = 2
@@ -152,7 +152,7 @@ class LoneMember:
         replica.role_changed(SoftState(leader=MEMBER, role=Role.LEADER), TERM)
         self.auth = self.parts.access
         self.client_port = new_client_port(self.parts)
-        self.counters = self.client_port.http.clients.calls.counters
+        self.counters = self.client_port.calls.counters
         self.methods = {method.rpc.name: method for method in self.counters.methods}
         self.address = ("", 0)
 

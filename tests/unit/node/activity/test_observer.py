@@ -155,7 +155,7 @@ async def test_a_flood_hides_only_calls_like_itself(
 
 
 async def test_calls_count_under_their_prefix(member: LoneMember) -> None:
-    traffic = member.client_port.http.clients.calls.observer.traffic = Traffic()
+    traffic = member.client_port.calls.observer.traffic = Traffic()
     large = {"key": b64(b"/data/a"), "value": b64(bytes(3000))}
     await member.ask("/kv/txn", {"success": [{"request_put": PUT}, {"request_put": large}]})
     await member.ask("/kv/range", {"key": b64(b"/data/"), "range_end": b64(b"/data0")})
@@ -170,7 +170,7 @@ async def test_calls_count_under_their_prefix(member: LoneMember) -> None:
 
 
 async def test_a_busy_member_samples_small_calls_but_not_large_ones(member: LoneMember) -> None:
-    observer = member.client_port.http.clients.calls.observer
+    observer = member.client_port.calls.observer
     traffic = observer.traffic = Traffic()
     call: Any = SimpleNamespace(method="KV/Range", account=None, user="", size=10, arrived=0)
     for key, times, size in ((b"/small/", 20_000, 10), (b"/large/", 3, 1_000_000)):
@@ -185,7 +185,7 @@ async def test_a_busy_member_samples_small_calls_but_not_large_ones(member: Lone
 async def test_watchers_and_their_lag() -> None:
     member = LoneMember()
     await member.start()
-    observer = member.client_port.http.clients.calls.observer
+    observer = member.client_port.calls.observer
     await member.ask("/watch", {"create_request": RANGE})
     assert await wait_until_true(lambda: not observer.watching, 5)
     unread = member.parts.watches.open_stream(None, lambda: None)

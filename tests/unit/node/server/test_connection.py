@@ -67,7 +67,7 @@ class Link:
         await until(lambda: self.driver.commit_index)
 
     def handled(self, path: str) -> dict[int, int]:
-        return self.port.http.clients.routes[path].method.handled
+        return self.port.api.routes[path].method.handled
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ async def test_errors_are_counted_by_code(link: Link) -> None:
     await link.ask(put(b"a") + get(b"") + get(b"a"), 3)
     assert link.handled("/v3/kv/put") == {0: 0, 14: 1}
     assert link.handled("/v3/kv/range") == {0: 0, 3: 1, 14: 1}
-    assert link.port.http.clients.routes["/v3/kv/range"].method.started == 2
+    assert link.port.api.routes["/v3/kv/range"].method.started == 2
 
 
 async def test_a_disconnect_cancels_the_call_and_the_pipeline(link: Link) -> None:

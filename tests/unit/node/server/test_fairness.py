@@ -94,7 +94,9 @@ async def test_a_body_of_tiny_chunks_is_spread_over_loop_iterations(
     monkeypatch.setattr(
         StreamReader, "end_http_chunk_receiving", lambda self: chunks.append(end_chunk(self))
     )
-    monkeypatch.setattr("esker.node.server.http.app.LINGER_SECONDS", 3600.0)  # For a busy machine.
+    monkeypatch.setattr(
+        "esker.node.server.http.over_http1.LINGER_SECONDS", 3600.0
+    )  # For a busy machine.
     site = LoneMember().client_port.http.clients
     await site.load_app()
     connection, transport = Sniffer(site), FakeTransport()
@@ -122,9 +124,9 @@ async def test_one_compressed_request_is_expanded_at_a_time() -> None:
             for each in (1, 3, 5)
         )
     )
-    assert wire.site.calls.counters.received_bytes < 2_000_000
+    assert wire.protocol.calls.counters.received_bytes < 2_000_000
     assert ended(await wire.read()) == 3
-    assert wire.site.calls.counters.received_bytes // 1_000_000 == 3
+    assert wire.protocol.calls.counters.received_bytes // 1_000_000 == 3
 
 
 async def test_a_connection_is_read_during_its_long_read(

@@ -46,7 +46,7 @@ def backlog(wire: Wire, stream: int) -> int:
 
 def handled(wire: Wire, name: str) -> dict[int, int]:
     """Return how many calls of a method have ended with each code."""
-    (method,) = [each for each in wire.site.calls.counters.methods if each.rpc.name == name]
+    (method,) = [each for each in wire.protocol.calls.counters.methods if each.rpc.name == name]
     return method.handled
 
 

@@ -348,7 +348,7 @@ async def test_long_values_are_neither_echoed_nor_kept_as_labels(wire: Wire) -> 
     wire.send(frame(Kind.HEADERS, 0, 1, long[:16000]))
     wire.send(frame(Kind.CONTINUATION, END_HEADERS, 1, long[16000:]), data(1, PUT, END_STREAM))
     assert (await wire.headers())[0]["content-type"] == "application/grpc"
-    assert wire.site.calls.counters.versions == {("unary", "3" * 32): 1}
+    assert wire.protocol.calls.counters.versions == {("unary", "3" * 32): 1}
 
 
 def parse(parser: HeaderParser, encoded: bytes) -> tuple[object, bytes]:

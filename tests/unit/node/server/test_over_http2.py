@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
@@ -28,7 +29,6 @@ WATCH = b'{"create_request": {"key": "YQ=="}}'
 @pytest.fixture
 async def member() -> AsyncIterator[LoneMember]:
     member = LoneMember()
-    await member.client_port.http.clients.load_app()
     history = asyncio.create_task(member.parts.watches.run())
     yield member
     history.cancel()
@@ -63,11 +63,28 @@ async def test_json_and_grpc_share_a_connection(wire: Wire, length: str) -> None
 
 
 @pytest.mark.parametrize(
-    "fields", [{":path": "/version HTTP/1.1"}, {":method": "GET /version"}, {"a(b": "c"}]
+    ("path", "fields", "status"),
+    [
+        ("version", {":method": "GET"}, "200"),
+        ("%76ersion?a", {":method": "HEAD"}, "405"),
+        ("version HTTP/1.1", {":method": "GET"}, "404"),
+        ("v3/kv/put", {"origin": "http://elsewhere"}, "403"),
+        ("v3/kv/put", {"content_length": "99999999"}, "429"),
+        ("v3/kv/put", {"expect": "100-continue"}, "100"),
+    ],
 )
-async def test_what_http1_would_misread_is_rejected(wire: Wire, fields: dict[str, str]) -> None:
-    wire.send(post(1, "version", b"x", **fields))
-    assert await wire.headers() == [{":status": "400"}]
+async def test_statuses(wire: Wire, path: str, fields: dict[str, Any], status: str) -> None:
+    wire.send(post(1, path, b"{", flags=0, **fields))
+    assert (await wire.headers())[0][":status"] == status
+
+
+async def test_a_body_without_a_length_is_limited(wire: Wire) -> None:
+    wire.send(post(1, "v3/kv/put", b"{", flags=0))
+    for _ in range(300):
+        if headers := await wire.headers():
+            break
+        wire.send(frame(Kind.DATA, 0, 1, b" " * 16384))
+    assert headers[0][":status"] == "429"
 
 
 async def test_a_watch_follows_flow_control_until_it_is_reset(

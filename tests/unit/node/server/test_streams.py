@@ -34,7 +34,7 @@ class Streams:
     def __init__(self, client: Client) -> None:
         self.member, self.port, self.address = client.member, client.port, client.address
         self.echo = EchoMethod()
-        self.port.http.clients.routes[PATH] = self.echo.route()
+        self.port.api.routes[PATH] = self.echo.route()
         self.client = aiohttp.ClientSession("http://{}:{}".format(*self.address))
         self.writers: list[asyncio.StreamWriter] = []
 
@@ -119,7 +119,7 @@ async def test_a_malformed_later_message_ends_the_input(streams: Streams, garbag
 async def test_an_error_before_the_first_response_sets_the_status(
     streams: Streams, fault: str, status: int
 ) -> None:
-    route, body = streams.port.http.clients.routes[PATH], b'{"n":1}'
+    route, body = streams.port.api.routes[PATH], b'{"n":1}'
     if fault == "rejected":
         streams.echo.open_error = NoLeader()
     elif fault == "too large":
@@ -134,7 +134,7 @@ async def test_an_error_before_the_first_response_sets_the_status(
 
 async def test_requests_in_the_body_wait_for_a_slow_reader(streams: Streams) -> None:
     count, message = 5000, b'{"n":1}'
-    streams.port.http.clients.routes[PATH].frame = lambda _: b"x" * 10_000
+    streams.port.api.routes[PATH].frame = lambda _: b"x" * 10_000
     reader = await streams.send(post(PATH, message * count))
     session = await streams.opened()
     (connection,) = streams.port.http.clients.connections.open
@@ -242,7 +242,7 @@ async def test_a_frame_beyond_the_limit(streams: Streams) -> None:
     async with streams.client.ws_connect(PATH) as socket:
         session = await streams.opened()
         with contextlib.suppress(ConnectionError):
-            await socket.send_str(" " * (streams.port.http.clients.body_bytes_max + 1))
+            await socket.send_str(" " * (streams.port.api.body_bytes_max + 1))
     await until(lambda: session.happened == ["close"])
 
 
@@ -262,7 +262,7 @@ async def test_an_anonymous_snapshot_ends_if_authentication_arrives_first(stream
         await streams.member.change(*ENABLE_AUTH)
         yield SimpleNamespace(blob=b"secret")
 
-    streams.port.http.clients.routes["/v3/maintenance/snapshot"].method.handler = blocks
+    streams.port.api.routes["/v3/maintenance/snapshot"].method.handler = blocks
     async with streams.client.post("/v3/maintenance/snapshot", data="{}") as response:
         assert "user name is empty" in await response.text()
 
@@ -278,7 +278,7 @@ async def test_a_disconnect_cancels_a_silent_server_stream(streams: Streams) -> 
         finally:
             ended.set()
 
-    snapshot = streams.port.http.clients.routes["/v3/maintenance/snapshot"]
+    snapshot = streams.port.api.routes["/v3/maintenance/snapshot"]
     snapshot.method.handler = silence
     async with streams.client.ws_connect("/v3/maintenance/snapshot") as socket:
         await socket.send_str("{}")

@@ -239,7 +239,7 @@ def body_for(row: Row, user: str) -> dict[str, Any]:
 
 def test_every_route_is_in_the_table(member: LoneMember) -> None:
     known = {f"/{version}{row.path}" for row in TABLE for version in ("v3", "v3beta")}
-    assert known == set(member.client_port.http.clients.routes)
+    assert known == set(member.client_port.api.routes)
 
 
 async def test_permitted_requests_pass() -> None:

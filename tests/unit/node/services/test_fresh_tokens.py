@@ -84,14 +84,14 @@ async def test_a_forged_token_is_rejected_once_leadership_is_confirmed(
 
 async def test_a_client_that_disconnects_meanwhile_is_not_served(member: Lagging) -> None:
     token = member.fresh_token()
-    started = member.client_port.http.clients.routes["/v3/kv/put"].method.started
+    started = member.client_port.api.routes["/v3/kv/put"].method.started
     pending = asyncio.create_task(member.ask("/kv/put", {**RANGE, "value": "bmV3"}, token))
     await member.wait_for_catch_up()
     pending.cancel()
     await until(lambda: not member.client_port.http.clients.connections.open)
     member.driver.resume()
     assert (await member.ask("/kv/range", RANGE, token))[0] == 200
-    assert member.client_port.http.clients.routes["/v3/kv/put"].method.started == started + 1
+    assert member.client_port.api.routes["/v3/kv/put"].method.started == started + 1
     assert member.parts.replica.store.range(b"k").kvs[0].value == b"v"
 
 
