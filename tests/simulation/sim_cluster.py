@@ -122,7 +122,7 @@ class _NoPort:
     async def open(cls, *_: Any) -> _NoPort:
         return cls()
 
-    async def stop(self) -> None:
+    async def stop(self, _grace: float) -> None:
         pass
 
 
