@@ -222,7 +222,7 @@ class Channel:
         data, needs_leader = self._encode(rpc, request), _needs_leader(rpc, request)
 
         async def begin(link: Link) -> Call[Request, Response]:
-            call = Call(rpc, link.start(rpc.grpc_path, needs_leader=needs_leader), self._pool)
+            call = Call(rpc, link.start(rpc, needs_leader=needs_leader), self._pool)
             try:
                 await call._begin(data, self.settings.timeout)
             except BaseException:
@@ -261,7 +261,7 @@ class Channel:
     async def _exchange(
         self, link: Link, rpc: Rpc[Any, Response], data: bytes, *, needs_leader: bool
     ) -> Response:
-        stream = link.start(rpc.grpc_path, needs_leader=needs_leader)
+        stream = link.start(rpc, needs_leader=needs_leader)
         duplex = rpc.kind is Kind.DUPLEX
         response = await exchange(stream, data, self.settings.timeout, duplex=duplex)
         return decode(rpc.response, response)

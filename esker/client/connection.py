@@ -1,4 +1,4 @@
-"""One gRPC connection: asyncio's transport, h2's state machine, and gRPC's message framing.
+"""One gRPC connection: asyncio's transport, our HTTP/2 framing, and gRPC's message framing.
 
 Its job in the retry policy is to tell two failures apart. If the server never processed a stream
 (RFC 9113, section 8.7), the error is a plain Unreachable. Any other is marked `ambiguous`.
@@ -11,18 +11,14 @@ import os
 import socket
 from base64 import b64decode
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
+from math import inf
+from struct import Struct
 from typing import cast
 from urllib.parse import unquote
 from weakref import WeakSet
-
-from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-from h2.exceptions import ProtocolError, StreamClosedError
-from h2.settings import SettingCodes
 
 from esker.client.codec import decode_details
 from esker.client.errors import (
@@ -36,143 +32,184 @@ from esker.client.errors import (
 from esker.client.settings import Address, Settings, log
 from esker.client.tls import describe_failure, make_context
 from esker.node.api import status
+from esker.node.http2.client import ClientEndpoint, encode_headers
+from esker.node.http2.endpoint import NEED_DATA
+from esker.node.http2.events import Data, GoAway, Headers, Reset
+from esker.node.http2.frames import ErrorCode, Kind
+from esker.node.http2.headers import Fields
+from esker.node.http2.sender import NO_TRAILERS
 
 WAITING = "the member is waiting, and serves no clients; its log says why"
 """The reason in an Unreachable for a member that does not have its cluster's state."""
 
 PING_SECONDS_MIN = 6.0
 """etcd closes a connection that pings more often than every 5 s (`--grpc-keepalive-min-time`)."""
-STREAM_WINDOW = 4 << 20
-"""How far a server may get ahead of the reader of one stream, in bytes."""
-_CONNECTION_WINDOW = 1 << 30
-"""Replenished as data arrives, so that a stream that nobody reads does not block the others."""
-_STREAMS_MAX = 1 << 29
-"""A connection is replaced after this many calls, well before its stream IDs run out."""
-_FRAME_HEADER_BYTES, _MESSAGE_PREFIX_BYTES = 9, 5
-_SETTINGS_FRAME, _GOAWAY_FRAME = 4, 7
-
-Headers = Sequence[tuple[bytes, bytes]]
+_READ_BYTES = 256 << 10
+_CALLS_PER_WRITE = 16
+"""The server can start on these while the client prepares the next ones."""
+_PREFIX = Struct(">xI")
+"""A message starts with a compression flag, which we never allow, and its length."""
+_HEADERS_OK, _TRAILERS_OK = object(), object()
 
 
-class Stream:
-    """The messages of one call, as bytes. Always `close` it.
+class Inbox:
+    """Received messages, and the one task that waits for them.
 
-    - `_messages`: received, and not read yet. `_partial` is the start of the next one.
-    - `_unacknowledged`: received bytes that the server has not been allowed to replace. They are
-      acknowledged only while `_messages` is empty, which is what slows the server down.
-    - `_outgoing`: what waits for the server's flow control.
-    - `is_resumable`: its owner loses nothing by opening it again elsewhere.
+    `listener` is called after each message, and at the end.
     """
 
-    def __init__(self, connection: Connection, stream_id: int) -> None:
-        self.id = stream_id
-        self.has_ended = self.is_resumable = False
-        self.connection = connection
-        self._error: Error | None = None
-        self._messages: deque[bytes] = deque()
-        self._partial = bytearray()
-        self._unacknowledged = 0
-        self._outgoing = bytearray()
-        self._must_end = False
-        self._waiter: asyncio.Future[None] | None = None
+    has_ended = False
+    listener: Callable[[], None] | None = None
+    _error: Error | None = None
+    _waiter: asyncio.Future[None] | None = None
 
-    def send(self, message: bytes, *, end: bool) -> None:
-        """Queue a message. With `end`, it is the last one. Does nothing once the call has ended."""
-        self._outgoing += b"\0" + len(message).to_bytes(4) + message
-        self._must_end = end
-        self.send_queued()
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.messages: deque[bytes] = deque()
 
     async def wait(self, timeout: float | None, *, for_end: bool = False) -> bool:
         """Wait until `take` has a result, or until the call ends. Return False after `timeout`."""
-        loop = self.connection.loop
-        deadline = None if timeout is None else loop.time() + timeout
-        while not self.has_ended and (for_end or not self._messages):
-            if deadline is not None and loop.time() >= deadline:
-                return False
+        connection = self.connection
+        loop = connection.loop
+        deadline = inf if timeout is None else loop.time() + timeout
+        while not self.has_ended and (for_end or not self.messages):
+            if connection.is_disowned:
+                self.end(ambiguous(connection.unreachable(connection.failure)))
+                break
             self._waiter = loop.create_future()
-            timer = None if deadline is None else loop.call_at(deadline, self._wake)
+            if timeout is None and not for_end:
+                await self._waiter
+                continue
+            connection.set_deadline(self, deadline)
             try:
                 await self._waiter
             finally:
-                if timer is not None:
-                    timer.cancel()
+                is_late = connection.deadlines.pop(self, None) is None
+            if is_late:
+                return self.has_ended or (bool(self.messages) and not for_end)
         return True
 
     def take(self) -> bytes | None:
         """Return the next message. After the last one, return None or raise the call's error."""
-        if self._messages:
-            message = self._messages.popleft()
-            self._acknowledge()
-            return message
+        if self.messages:
+            return self.messages.popleft()
         if self._error is not None:
-            raise self._error
+            raise self._error.with_traceback(None)
         return None
 
     def close(self) -> None:
         """Cancel the call, unless it has ended."""
         self.end(None)
 
-    # -- called by the connection
-
-    def send_queued(self) -> None:
-        h2 = self.connection.h2
-        while self._outgoing and not self.has_ended:
-            size = min(h2.local_flow_control_window(self.id), h2.max_outbound_frame_size)
-            if size <= 0:
-                break
-            chunk = bytes(self._outgoing[:size])
-            del self._outgoing[:size]
-            h2.send_data(self.id, chunk, end_stream=self._must_end and not self._outgoing)
-        self.connection.flush_soon()
-
-    def on_data(self, data: bytes, flow_controlled_bytes: int) -> None:
-        partial, limit = self._partial, self.connection.settings.max_recv_bytes
-        partial += data
-        self._unacknowledged += flow_controlled_bytes
-        while len(partial) >= _MESSAGE_PREFIX_BYTES:
-            size = int.from_bytes(partial[1:_MESSAGE_PREFIX_BYTES])
-            if 0 < limit < size:
-                text = f"the response is larger than --max-recv-bytes ({size} vs. {limit})"
-                self.end(ambiguous(Error(text, status.RESOURCE_EXHAUSTED)))
-                return
-            end = _MESSAGE_PREFIX_BYTES + size
-            if len(partial) < end:
-                break
-            self._messages.append(bytes(partial[_MESSAGE_PREFIX_BYTES:end]))
-            del partial[:end]
-            self._wake()
-        self._acknowledge()
-
-    def on_headers(self, headers: Iterable[tuple[bytes, bytes]]) -> None:
-        """Handle the headers or the trailers. Whichever has a gRPC status ends the call."""
-        fields = dict(headers)
-        http_status = fields.get(b":status")
-        is_grpc = fields.get(b"content-type", b"").startswith(b"application/grpc")
-        if (code := fields.get(b"grpc-status")) not in (None, b"0"):
-            self.end(_error_in(fields))
-        elif http_status is not None and not (http_status == b"200" and is_grpc):
-            text = http_status.decode(errors="replace")
-            self.end(error_of_http_status(text, self.connection.endpoint))
-        elif code is not None:
-            truncated = self.connection.unreachable("the response was truncated")
-            self.end(ambiguous(truncated) if self._partial else None)
-
     def end(self, error: Error | None) -> None:
         if not self.has_ended:
             self.has_ended, self._error = True, error
-            self._outgoing.clear()
-            self.connection.release(self)
-            self._wake()
+            if not self.connection.is_disowned:
+                self._release()
+                self.wake()
 
-    def _acknowledge(self) -> None:
-        if self._unacknowledged >= STREAM_WINDOW // 2 and not self._messages and not self.has_ended:
-            self.connection.h2.increment_flow_control_window(self._unacknowledged, self.id)
-            self._unacknowledged = 0
-            self.connection.flush_soon()
-
-    def _wake(self) -> None:
+    def wake(self) -> None:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
+        if self.listener is not None:
+            self.listener()
+
+    def _release(self) -> None:
+        raise NotImplementedError
+
+
+class Stream(Inbox):
+    """The messages of one call, as bytes. Send the first one at once, and always `close` it.
+
+    Its window is refilled only while no message is unread, which is what slows the server down.
+
+    - `is_resumable`: its owner loses nothing by opening it again elsewhere.
+    - `_pieces`: the start of the next message, which needs at least `_missing` more bytes.
+    """
+
+    is_resumable = False
+    _missing = 0
+
+    def __init__(self, connection: Connection, headers: bytes) -> None:
+        Inbox.__init__(self, connection)
+        self.id = connection.http2.open()
+        self._headers = headers
+        self._pieces: list[bytes] = []
+
+    def send(self, message: bytes, *, end: bool) -> None:
+        """Queue a message. With `end`, it is the last one. Does nothing once the call has ended."""
+        connection, data = self.connection, _PREFIX.pack(len(message)) + message
+        if not self.has_ended and not connection.failure:
+            connection.http2.send(self.id, self._headers, data, NO_TRAILERS if end else b"")
+            self._headers = b""
+            connection.flush_call()
+
+    def take(self) -> bytes | None:
+        if len(self.messages) == 1 and not self.has_ended:
+            self._replenish()
+        return Inbox.take(self)
+
+    # -- called by the connection
+
+    def on_data(self, data: bytes) -> None:
+        pieces = self._pieces
+        if pieces:
+            pieces.append(data)
+            self._missing -= len(data)
+            if self._missing > 0:
+                if not self.messages:
+                    self._replenish()
+                return
+            data = b"".join(pieces)
+            pieces.clear()
+        start, limit = 0, self.connection.settings.max_recv_bytes
+        while start < len(data):
+            body = end = start + _PREFIX.size
+            if body <= len(data):
+                (size,) = _PREFIX.unpack_from(data, start)
+                if 0 < limit < size:
+                    text = f"the response is larger than --max-recv-bytes ({size} vs. {limit})"
+                    self.end(ambiguous(Error(text, status.RESOURCE_EXHAUSTED)))
+                    return
+                end += size
+            if end > len(data):
+                pieces.append(data[start:])
+                self._missing = end - len(data)
+                break
+            self.messages.append(data[body:end])
+            start = end
+        if self.messages:
+            self.wake()
+
+    def on_headers(self, head: object) -> None:
+        """Handle the headers or the trailers. Whichever has a gRPC status ends the call."""
+        if head is _TRAILERS_OK and self._pieces:
+            self.end(ambiguous(self.connection.unreachable("the response was truncated")))
+        elif head is _TRAILERS_OK:
+            self.end(None)
+        elif isinstance(head, str):
+            self.end(error_of_http_status(head, self.connection.endpoint))
+        elif isinstance(head, dict):
+            self.end(_error_in(head))
+
+    def _replenish(self) -> None:
+        if not self.connection.failure and self.connection.http2.replenish(self.id):
+            self.connection.flush_soon()
+
+    def _release(self) -> None:
+        self.connection.release(self)
+
+
+def _parse_headers(headers: Fields) -> object:
+    """Return the fields of a gRPC error, the HTTP status of what is not gRPC, or a marker."""
+    fields = dict(headers)
+    code, http_status = fields.get(b"grpc-status"), fields.get(b":status")
+    is_grpc = fields.get(b"content-type", b"").startswith(b"application/grpc")
+    if code not in (None, b"0"):
+        return fields
+    if http_status is None or http_status.startswith(b"1") or (http_status == b"200" and is_grpc):
+        return _HEADERS_OK if code is None else _TRAILERS_OK
+    return http_status.decode(errors="replace")
 
 
 def _error_in(trailers: dict[bytes, bytes]) -> Error:
@@ -185,12 +222,16 @@ def _error_in(trailers: dict[bytes, bytes]) -> Error:
     return error_of(code, message or f"gRPC status {code}", details)
 
 
-class Connection(asyncio.Protocol):
+class Connection(asyncio.BufferedProtocol):
     """A connection to one endpoint. Create it with `dial`.
 
     A retired connection finishes its calls, takes no new ones, and then closes.
 
     - `ping_seconds`: the silence after which it pings. The next connection starts with this value.
+    - `failure`: why it was closed, or an empty string.
+    - `deadlines`: when to wake each waiting call. They share one timer, which is set for
+      `_alarm_at`.
+    - `_unflushed`: the messages that have been sent since the last write.
     - `_goodbye`: the reason that the server has given for closing it.
     """
 
@@ -201,24 +242,21 @@ class Connection(asyncio.Protocol):
         self.ping_seconds = max(ping_seconds, settings.keepalive_time, PING_SECONDS_MIN)
         self.loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[None] = self.loop.create_future()
-        # We write our own headers and read only four of the server's, so checking them is waste.
-        self.h2 = H2Connection(
-            H2Configuration(
-                validate_outbound_headers=False,
-                normalize_outbound_headers=False,
-                validate_inbound_headers=False,
-                normalize_inbound_headers=False,
-            )
-        )
+        self.http2 = ClientEndpoint(_parse_headers)
+        self.deadlines: dict[Inbox, float] = {}
+        self.is_disowned = False
         self._address = address
         host = f"[{address.host}]" if ":" in address.host else address.host
         self._authority = f"{host}:{address.port}".encode()
         self._transport: asyncio.Transport
         self._streams: dict[int, Stream] = {}
-        self._buffer = b""
-        self._unacknowledged = 0
-        self._has_settings = self._is_retired = self._is_flush_due = False
-        self._failure = self._goodbye = ""
+        self._buffer = memoryview(bytearray(_READ_BYTES))
+        self._greeting = b""
+        self._unflushed = 0
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_at = inf
+        self._is_retired = self._is_flush_due = False
+        self.failure = self._goodbye = ""
         self._ready = asyncio.Event()
         self._heard_at = self.loop.time()
         self._pinged_at = 0.0
@@ -243,8 +281,8 @@ class Connection(asyncio.Protocol):
                     raise
         except (OSError, UnicodeError, InvalidSettings) as error:  # UnicodeError: a bad host name.
             raise connection.unreachable(describe_failure(error)) from error
-        if connection._failure:
-            raise connection.unreachable(connection._failure)
+        if connection.failure:
+            raise connection.unreachable(connection.failure)
         return connection
 
     async def _connect(self) -> asyncio.Transport:
@@ -263,24 +301,26 @@ class Connection(asyncio.Protocol):
         """Whether it can take another call. At the server's limit it cannot, because waiting for a
         free stream could mean waiting for a watch to end.
         """
-        has_room = len(self._streams) < self.h2.remote_settings.max_concurrent_streams
-        has_ids = self.h2.highest_outbound_stream_id < _STREAMS_MAX
-        return has_room and has_ids and not self._is_retired
+        return not self._is_retired and self.http2.can_open()
 
-    def start(self, path: str, metadata: Headers) -> Stream:
+    def headers(self, path: str, metadata: Fields) -> bytes:
+        """Return the argument of `start`, which is the same for every call of a method."""
+        return encode_headers(
+            [
+                (b":method", b"POST"),
+                (b":scheme", b"https" if self._address.is_tls else b"http"),
+                (b":path", path.encode()),
+                (b":authority", self._authority),
+                (b"content-type", b"application/grpc"),
+                (b"te", b"trailers"),
+                *metadata,
+            ]
+        )
+
+    def start(self, headers: bytes) -> Stream:
         """Start a call. The connection must be usable."""
-        stream = Stream(self, self.h2.get_next_available_stream_id())
+        stream = Stream(self, headers)
         self._streams[stream.id] = stream
-        headers = [
-            (b":method", b"POST"),
-            (b":scheme", b"https" if self._address.is_tls else b"http"),
-            (b":path", path.encode()),
-            (b":authority", self._authority),
-            (b"content-type", b"application/grpc"),
-            (b"te", b"trailers"),
-            *metadata,
-        ]
-        self.h2.send_headers(stream.id, headers)
         if self._keepalive is None:
             self._heard_at = self.loop.time()
             self._check_alive()
@@ -299,12 +339,12 @@ class Connection(asyncio.Protocol):
 
     def close(self, reason: str) -> None:
         """Close the connection now, and fail its calls with `reason`."""
-        if not self._failure:
-            self._failure, self._is_retired = reason, True
+        if not self.failure:
+            self.failure, self._is_retired = reason, True
             for stream in list(self._streams.values()):
                 stream.end(ambiguous(self.unreachable(reason)))
-            if self._keepalive is not None:
-                self._keepalive.cancel()
+            for timer in filter(None, (self._keepalive, self._alarm)):
+                timer.cancel()
             self._ready.set()
             self._flush()  # This may cancel a call that the server has not started yet.
             self._transport.abort()
@@ -314,10 +354,9 @@ class Connection(asyncio.Protocol):
 
         The descriptor is replaced instead of closed, because the transport still has its number.
         """
-        if not self._failure:
-            self._failure, self._is_retired = "the connection belongs to the parent process", True
-            for stream in self._streams.values():
-                stream.has_ended, stream._error = True, ambiguous(self.unreachable(self._failure))
+        self.is_disowned = True
+        if not self.failure:
+            self.failure, self._is_retired = "the connection belongs to the parent process", True
             with socket.socket() as unconnected, suppress(OSError, AttributeError):
                 number = self._transport.get_extra_info("socket").fileno()
                 os.dup2(unconnected.fileno(), number, inheritable=False)
@@ -328,13 +367,41 @@ class Connection(asyncio.Protocol):
     def release(self, stream: Stream) -> None:
         """Forget a stream that has ended, and reset it if either side has left it open."""
         del self._streams[stream.id]
-        if self._failure:
+        if self.failure:
             return
-        with suppress(StreamClosedError):
-            self.h2.reset_stream(stream.id, ErrorCodes.CANCEL)
+        if self.http2.close(stream.id):
             self.flush_soon()
         if self._is_retired:
             self.retire()
+
+    def set_deadline(self, inbox: Inbox, deadline: float) -> None:
+        """At `deadline`, remove `inbox` from `deadlines` and wake it."""
+        self.deadlines[inbox] = deadline
+        if deadline < self._alarm_at:
+            self._set_alarm(deadline)
+
+    def _set_alarm(self, when: float) -> None:
+        if self._alarm is not None:
+            self._alarm.cancel()
+        self._alarm_at = when
+        self._alarm = (
+            None if when == inf else self.loop.call_at(when, self._ring, context=Context())
+        )
+
+    def _ring(self) -> None:
+        now = max(self.loop.time(), self._alarm_at)
+        for inbox in [each for each, deadline in self.deadlines.items() if deadline <= now]:
+            del self.deadlines[inbox]
+            inbox.wake()
+        self._set_alarm(min(self.deadlines.values(), default=inf))
+
+    def flush_call(self) -> None:
+        """Write a request. If no other call is in progress, none is likely to share the write."""
+        self._unflushed += 1
+        if self._unflushed >= _CALLS_PER_WRITE or not (self.deadlines or self._is_flush_due):
+            self._write()
+        else:
+            self.flush_soon()
 
     def flush_soon(self) -> None:
         """Write at the end of this loop iteration, so that concurrent calls share one write."""
@@ -344,7 +411,15 @@ class Connection(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._is_flush_due = False
-        if (data := self.h2.data_to_send()) and not self._transport.is_closing():
+        self._write()
+
+    def _write(self) -> None:
+        self._unflushed, sender = 0, self.http2.sender
+        if sender.backlogged:
+            self.http2.send_backlog()
+            if sender.sendable:
+                self.flush_soon()
+        if (data := sender.take()) and not self._transport.is_closing():
             self._transport.write(data)
 
     def _check_alive(self) -> None:
@@ -357,12 +432,12 @@ class Connection(asyncio.Protocol):
         elif self._streams:
             wait = self._heard_at + self.ping_seconds - now
             if wait <= 0:
-                self.h2.ping(b"esker...")
+                self.http2.ping()
                 self.flush_soon()
                 self._pinged_at, wait = now, self.settings.keepalive_timeout
             self._keepalive = self.loop.call_later(wait, self._check_alive)
 
-    # -- asyncio.Protocol
+    # -- asyncio.BufferedProtocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -373,15 +448,10 @@ class Connection(asyncio.Protocol):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             if hasattr(socket, "TCP_KEEPIDLE"):
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30)
-        self.h2.initiate_connection()
-        self.h2.update_settings(
-            {SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW, SettingCodes.ENABLE_PUSH: 0}
-        )
-        self.h2.increment_flow_control_window(_CONNECTION_WINDOW)
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._has_settings:
+        if self.http2.last_id >= 0:
             self.close(self._goodbye or (describe_failure(exc) if exc else "connection lost"))
         elif self._address.is_tls:
             self.close(describe_failure(exc or ConnectionError(), secure=True))
@@ -389,43 +459,45 @@ class Connection(asyncio.Protocol):
             self.close("the server closed the connection (if it uses TLS, try https://)")
         self.closed.set_result(None)
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Otherwise asyncio allocates this much for every read."""
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
         self._heard_at = self.loop.time()
-        self._buffer += data
-        if not self._has_settings and (problem := _not_http2(self._buffer)):
-            self.close(problem)
-        try:
-            self._read_frames()
-        except ProtocolError as error:
-            self.close(f"HTTP/2 protocol error: {error}")
-        self.flush_soon()
+        http2, streams, data = self.http2, self._streams, bytes(self._buffer[:nbytes])
+        if http2.last_id < 0:
+            self._greeting = (self._greeting + data)[:16]
+            if problem := _not_http2(self._greeting):
+                self.close(problem)
+        http2.feed(data)
+        while not self.failure and (event := http2.next_event()) is not NEED_DATA:
+            if type(event) is Headers or type(event) is Data:
+                stream = streams[event.stream]
+                if type(event) is Data:
+                    stream.on_data(event.data)
+                elif type(event) is Headers and event.head is not _HEADERS_OK:
+                    stream.on_headers(event.head)
+                if event.ended and not stream.has_ended:
+                    stream.end(ambiguous(self.unreachable("the call ended without a status")))
+            elif type(event) is Reset:
+                error = self.unreachable(f"the server reset the stream (code {event.code:d})")
+                is_refused = event.code == ErrorCode.REFUSED_STREAM
+                streams[event.stream].end(error if is_refused else ambiguous(error))
+            elif type(event) is GoAway:
+                self._on_goaway(event.stream, event.code, event.message.decode(errors="replace"))
+            elif http2.last_id == 0:
+                self._ready.set()
+        if http2.failure:
+            self.close(f"HTTP/2 protocol error: {http2.failure}")
+        self._write()
 
-    def _read_frames(self) -> None:
-        """Pass the complete frames to h2, one at a time, except for GOAWAY.
-
-        A server that shuts down sends GOAWAY and then finishes the calls in progress. h2 would drop
-        their responses, and so leave the outcome of those writes unknown.
-        """
-        buffer, start = self._buffer, 0
-        while start + _FRAME_HEADER_BYTES <= len(buffer) and not self._failure:
-            end = start + _FRAME_HEADER_BYTES + int.from_bytes(buffer[start : start + 3])
-            if end > len(buffer):
-                break
-            if buffer[start + 3] == _GOAWAY_FRAME:
-                self._on_goaway(buffer[start + _FRAME_HEADER_BYTES : end])
-            else:
-                for event in self.h2.receive_data(buffer[start:end]):
-                    self._on_event(event)
-            start = end
-        self._buffer = buffer[start:]
-
-    def _on_goaway(self, payload: bytes) -> None:
-        last_stream_id = int.from_bytes(payload[:4]) & 0x7FFF_FFFF
-        code, said = int.from_bytes(payload[4:8]), payload[8:].decode(errors="replace")
+    def _on_goaway(self, last_stream_id: int, code: int, said: str) -> None:
+        """A server that shuts down still finishes the calls up to `last_stream_id`."""
         if code or (said and not last_stream_id):
             said = "".join(filter(str.isprintable, said)) or f"HTTP/2 error code {code}"
             self._goodbye = f"the member closed the connection: {said}"
-        if (code, said) == (ErrorCodes.ENHANCE_YOUR_CALM, "too_many_pings"):
+        if (code, said) == (ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings"):
             self.ping_seconds *= 2
             self._goodbye += f"; from now on, it is pinged every {self.ping_seconds:g} s"
             log.warning("%s: %s", self.endpoint, self._goodbye)
@@ -433,32 +505,6 @@ class Connection(asyncio.Protocol):
             if stream.id > last_stream_id:
                 stream.end(self.unreachable(self._goodbye or "the member is shutting down"))
         self.retire()
-
-    def _on_event(self, event: events.Event) -> None:
-        stream = self._streams.get(getattr(event, "stream_id", 0))
-        match event:
-            case events.DataReceived(data=data, flow_controlled_length=size):
-                self._unacknowledged += size
-                if self._unacknowledged >= _CONNECTION_WINDOW // 2:
-                    self.h2.increment_flow_control_window(self._unacknowledged)
-                    self._unacknowledged = 0
-                if stream is not None:
-                    stream.on_data(data, size)
-            case events.ResponseReceived() | events.TrailersReceived() if stream is not None:
-                stream.on_headers(event.headers)
-            case events.StreamEnded() if stream is not None:
-                stream.end(ambiguous(self.unreachable("the call ended without a status")))
-            case events.StreamReset() if stream is not None:
-                error = self.unreachable(f"the server reset the stream (code {event.error_code:d})")
-                is_refused = event.error_code == ErrorCodes.REFUSED_STREAM
-                stream.end(error if is_refused else ambiguous(error))
-            case events.WindowUpdated() if stream is not None:
-                stream.send_queued()
-            case events.WindowUpdated(stream_id=0) | events.RemoteSettingsChanged():
-                self._has_settings = True
-                self._ready.set()
-                for each in self._streams.values():
-                    each.send_queued()
 
 
 _connections: WeakSet[Connection] = WeakSet()
@@ -480,6 +526,6 @@ def _not_http2(greeting: bytes) -> str:
         return WAITING
     if greeting.startswith(b"HTTP/"):
         return "the server speaks HTTP/1 here, not gRPC (try https:// or its gRPC port)"
-    if len(greeting) > 3 and greeting[3] not in (_SETTINGS_FRAME, _GOAWAY_FRAME):
+    if len(greeting) > 3 and greeting[3] not in (Kind.SETTINGS, Kind.GOAWAY):
         return "the server does not speak gRPC (if it uses TLS, try https://)"
     return ""

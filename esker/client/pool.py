@@ -20,6 +20,7 @@ from esker.client.settings import Settings
 from esker.client.tls import describe_failure
 from esker.node.api import rpcs
 from esker.node.api.messages import AuthenticateRequest
+from esker.node.api.rpcs import Rpc
 
 _NEEDS_LEADER = (b"hasleader", b"true")
 _Place = tuple[int, asyncio.AbstractEventLoop]
@@ -39,8 +40,9 @@ class Link:
     connection: Connection
     token: str | None
     verified: set[History] = field(default_factory=set)
+    _headers: dict[tuple[Rpc[Any, Any], bool, str | None], bytes] = field(default_factory=dict)
 
-    def start(self, path: str, *, needs_leader: bool) -> Stream:
+    def start(self, rpc: Rpc[Any, Any], *, needs_leader: bool) -> Stream:
         """Start a call. Raises Unreachable.
 
         With `needs_leader`, a member that has no leader rejects the call instead of holding it. The
@@ -48,10 +50,14 @@ class Link:
         """
         if not self.connection.is_usable:
             raise self.connection.unreachable("the connection was closed")
-        metadata = [(b"token", self.token.encode())] if self.token else []
-        if needs_leader:
-            metadata.append(_NEEDS_LEADER)
-        return self.connection.start(path, metadata)
+        key = rpc, needs_leader, self.token
+        if key not in self._headers:
+            self._headers = {old: each for old, each in self._headers.items() if old[2] == key[2]}
+            metadata = [(b"token", self.token.encode())] if self.token else []
+            if needs_leader:
+                metadata.append(_NEEDS_LEADER)
+            self._headers[key] = self.connection.headers(rpc.grpc_path, metadata)
+        return self.connection.start(self._headers[key])
 
 
 class _Links:
@@ -217,7 +223,7 @@ class Pool:
         rpc, settings = rpcs.AUTHENTICATE, self._settings
         request = encode(AuthenticateRequest(settings.user, settings.password))
         try:
-            stream = link.start(rpc.grpc_path, needs_leader=True)
+            stream = link.start(rpc, needs_leader=True)
             response = await exchange(stream, request, settings.timeout)
         except AuthNotEnabled:
             return ""

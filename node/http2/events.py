@@ -8,7 +8,9 @@ import msgspec
 
 
 class Headers(msgspec.Struct, frozen=True, gc=False):
-    """A new request. `head` is the parser's result, and `timeout` the value of `grpc-timeout`."""
+    """A new request, or a response's headers or trailers. `head` is the parser's result, and
+    `timeout` a request's `grpc-timeout`.
+    """
 
     stream: int
     head: Any
@@ -17,7 +19,7 @@ class Headers(msgspec.Struct, frozen=True, gc=False):
 
 
 class Data(msgspec.Struct, frozen=True, gc=False):
-    """Part of a request body. With `ended`, it is the last part."""
+    """Part of a body. With `ended`, it is the last part."""
 
     stream: int
     data: bytes
@@ -25,9 +27,18 @@ class Data(msgspec.Struct, frozen=True, gc=False):
 
 
 class Reset(msgspec.Struct, frozen=True, gc=False):
-    """The stream is gone: the client has canceled it, or has violated the protocol on it."""
+    """The stream is gone: the peer has canceled it, or has violated the protocol on it."""
 
     stream: int
+    code: int
 
 
-Event = Headers | Data | Reset
+class GoAway(msgspec.Struct, frozen=True, gc=False):
+    """The server is closing the connection, and has not processed the streams after `stream`."""
+
+    stream: int
+    code: int
+    message: bytes
+
+
+Event = Headers | Data | Reset | GoAway

@@ -16,7 +16,7 @@ HEADER: Final = Struct(">IBI")
 """`length << 8 | kind`, flags and stream ID. `struct` has no 3-byte integer."""
 HEADER_BYTES: Final = HEADER.size
 FRAME_BYTES: Final = 16384
-"""The default maximum payload. The server neither sends nor accepts larger frames."""
+"""The default maximum payload. We neither send nor accept larger frames."""
 DEFAULT_WINDOW: Final = 65535
 WINDOW_MAX: Final = 2**31 - 1
 _SETTING: Final = Struct(">HI")
@@ -119,7 +119,7 @@ def validate_control_frame(kind: int, stream: int, length: int) -> None:
             message = f"{Kind(kind).name} frame of {length} bytes"
             raise ConnectionFailed(ErrorCode.FRAME_SIZE_ERROR, message)
     elif kind == Kind.PUSH_PROMISE:
-        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "a client must not push")
+        raise ConnectionFailed(ErrorCode.PROTOCOL_ERROR, "server push is not supported")
 
 
 def parse_settings(payload: bytes) -> dict[int, int]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from esker.node.http2.frames import (
     DATA,
@@ -14,9 +14,12 @@ from esker.node.http2.frames import (
     FRAME_BYTES,
     HEADERS,
     WINDOW_MAX,
+    Kind,
     frame,
 )
-from esker.node.runtime.memory import Account, Hold
+
+if TYPE_CHECKING:
+    from esker.node.runtime.memory import Account, Hold
 
 WRITE_BYTES_MAX: Final = 1 << 20
 """The data in one write to the socket. The rest stays in its stream, where it is not copied."""
@@ -34,48 +37,54 @@ _EMPTY_TABLE: Final = b"\x20"
 class Backlog:
     """The data of one stream that could not be sent yet.
 
-    - `hold`: its memory. A partly sent chunk counts in full, because none of it can be freed.
+    - `size`: its memory. A partly sent chunk counts in full, because none of it can be freed.
+    - `hold`: charges that to the server's budget. A client has none.
     - `offset`: the bytes of the first chunk that have been sent.
     - `trailers`: sent after the data, if the response is complete.
     - `stalled_seconds`: the time since the client last accepted any of it.
     """
 
-    __slots__ = ("chunks", "hold", "offset", "stalled_seconds", "trailers")
+    __slots__ = ("chunks", "hold", "offset", "size", "stalled_seconds", "trailers")
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: Account | None) -> None:
         self.chunks: deque[memoryview] = deque()
-        self.hold = Hold(account)
-        self.offset = self.stalled_seconds = 0
+        self.hold: Hold | None = None if account is None else account.new_hold()
+        self.size = self.offset = self.stalled_seconds = 0
         self.trailers = b""
+
+    def grow(self, size: int) -> None:
+        self.size += size
+        if self.hold is not None:
+            self.hold.resize(self.size)
 
 
 class Http2Stream:
     """An open stream.
 
-    - `send_window`: can become negative when the client changes its settings.
+    - `send_window`: can become negative when the peer changes its settings.
     - `remaining_length`: the part of `content-length` that is still to come, if there was one.
-    - `request_ended`, `response_ended`: END_STREAM has been received, or sent.
+    - `has_received_end`, `has_sent_end`: END_STREAM has been received, or sent.
     """
 
     __slots__ = (
         "backlog",
+        "has_received_end",
+        "has_sent_end",
         "id",
         "receive_window",
         "remaining_length",
-        "request_ended",
-        "response_ended",
         "send_window",
     )
 
     def __init__(
-        self, id: int, send_window: int, request_ended: bool, remaining_length: int | None
+        self, id: int, send_window: int, has_received_end: bool, remaining_length: int | None
     ) -> None:
         self.id = id
         self.send_window = send_window
-        self.request_ended = request_ended
+        self.has_received_end = has_received_end
         self.remaining_length = remaining_length
         self.receive_window = DEFAULT_WINDOW
-        self.response_ended = False
+        self.has_sent_end = False
         self.backlog: Backlog | None = None
 
 
@@ -94,7 +103,7 @@ class Sender:
         *("backlogged", "initial_window"),
     )
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: Account | None) -> None:
         self.initial_window = self._window = DEFAULT_WINDOW
         self.backlogged: dict[int, Http2Stream] = {}
         self._account = account
@@ -123,15 +132,17 @@ class Sender:
         self._out.append(data)
 
     def disable_header_table(self) -> None:
-        """Acknowledge the client's limit on the header table, which this server never uses. A
-        client that has lowered the limit rejects the next block otherwise (RFC 7541, section 4.2).
+        """Acknowledge the peer's limit on the header table, which we never use. A
+        peer that has lowered the limit rejects the next block otherwise (RFC 7541, section 4.2).
         """
         self._block_prefix = _EMPTY_TABLE
 
     def send(self, stream: Http2Stream, headers: bytes, data: bytes, trailers: bytes) -> None:
-        """See `Connection.send`."""
+        """See `Endpoint.send`."""
         size = len(data)
-        if headers:
+        if len(headers) >= FRAME_BYTES:
+            self._send_long_block(stream, self._block_prefix + headers)
+        elif headers:
             self._out.append(frame(HEADERS, END_HEADERS, stream.id, self._block_prefix + headers))
         if size:
             fits = size <= FRAME_BYTES and size <= stream.send_window and size <= self._window
@@ -139,6 +150,10 @@ class Sender:
                 self._window -= size
                 self._room -= size
                 stream.send_window -= size
+                if trailers == NO_TRAILERS:
+                    self._out.append(frame(DATA, END_STREAM, stream.id, data))
+                    stream.has_sent_end = True
+                    return
                 self._out.append(frame(DATA, 0, stream.id, data))
             else:
                 self._defer(stream, data)
@@ -147,10 +162,16 @@ class Sender:
                 stream.backlog.trailers = trailers
             elif trailers == NO_TRAILERS:
                 self._out.append(frame(DATA, END_STREAM, stream.id, b""))
-                stream.response_ended = True
+                stream.has_sent_end = True
             else:
                 self._out.append(frame(HEADERS, _LAST, stream.id, self._block_prefix + trailers))
-                stream.response_ended = True
+                stream.has_sent_end = True
+
+    def _send_long_block(self, stream: Http2Stream, block: bytes) -> None:
+        for start in range(0, len(block), FRAME_BYTES):
+            end, kind = start + FRAME_BYTES, Kind.CONTINUATION if start else Kind.HEADERS
+            flags = END_HEADERS if end >= len(block) else 0
+            self._out.append(frame(kind, flags, stream.id, block[start:end]))
 
     def _defer(self, stream: Http2Stream, data: bytes) -> None:
         backlog = stream.backlog
@@ -158,7 +179,7 @@ class Sender:
             backlog = stream.backlog = Backlog(self._account)
             self.backlogged[stream.id] = stream
         backlog.chunks.append(memoryview(data))
-        backlog.hold.resize(backlog.hold.size + len(data) + _CHUNK_OVERHEAD_BYTES)
+        backlog.grow(len(data) + _CHUNK_OVERHEAD_BYTES)
         self._update_ready(stream)
 
     def _update_ready(self, stream: Http2Stream) -> None:
@@ -190,14 +211,15 @@ class Sender:
         self._out.append(frame(DATA, 0, stream.id, data))
         self._window -= size
         self._room -= max(size, _FRAME_COST)
-        self._account.progress += size
+        if self._account is not None:
+            self._account.progress += size
         stream.send_window -= size
         backlog.stalled_seconds = 0
         backlog.offset += size
         if backlog.offset == len(chunk):
             backlog.chunks.popleft()
             backlog.offset = 0
-            backlog.hold.resize(backlog.hold.size - len(chunk) - _CHUNK_OVERHEAD_BYTES)
+            backlog.grow(-len(chunk) - _CHUNK_OVERHEAD_BYTES)
 
     def tick(self, timeout_seconds: int) -> list[int]:
         """Count a second. Return the streams whose complete response has stalled for too long."""
@@ -212,7 +234,7 @@ class Sender:
     def drop(self, stream: Http2Stream) -> None:
         """Free the backlog of a stream."""
         if stream.backlog is not None:
-            stream.backlog.hold.release()
+            stream.backlog.grow(-stream.backlog.size)
             stream.backlog = None
             del self.backlogged[stream.id]
             self._ready.pop(stream.id, None)

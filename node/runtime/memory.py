@@ -73,6 +73,9 @@ class Account:
         self.peer, self.disconnect = peer, disconnect
         self.budget.accounts[self] = None
 
+    def new_hold(self) -> Hold:
+        return Hold(self)
+
     def charge(self, size: int) -> None:
         """Add overhead. `size` may be negative."""
         budget = self.budget

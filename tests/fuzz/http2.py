@@ -19,7 +19,8 @@ with atheris.instrument_imports(include=["esker", "hpack"]):
     import hpack
 
     from esker.node.http2 import frames
-    from esker.node.http2.connection import NEED_DATA, Connection
+    from esker.node.http2.connection import Connection
+    from esker.node.http2.endpoint import NEED_DATA
     from esker.node.http2.events import Data, Headers, Reset
     from esker.node.http2.frames import END_HEADERS, END_STREAM, ErrorCode, Kind, frame
     from esker.node.http2.headers import Fields, HeaderParser, ParsedHeaders

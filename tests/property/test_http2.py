@@ -11,7 +11,8 @@ import h2.settings
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.http2.connection import NEED_DATA, Connection
+from esker.node.http2.connection import Connection
+from esker.node.http2.endpoint import NEED_DATA
 from esker.node.http2.events import Data, Headers, Reset
 from esker.node.http2.frames import PREFACE
 from esker.node.http2.headers import HeaderParser

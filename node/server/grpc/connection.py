@@ -14,7 +14,8 @@ from math import inf
 
 from esker.node.api.rpcs import Kind
 from esker.node.api.status import RequestFailed
-from esker.node.http2.connection import NEED_DATA, Connection
+from esker.node.http2.connection import Connection
+from esker.node.http2.endpoint import NEED_DATA
 from esker.node.http2.events import Data, Headers
 from esker.node.http2.frames import PREFACE, ErrorCode
 from esker.node.server.connections import (

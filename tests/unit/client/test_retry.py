@@ -16,10 +16,10 @@ import pytest
 from esker import client
 from esker.client import Client, connect, op, rpcs
 from esker.client import messages as m
-from esker.client.connection import STREAM_WINDOW
 from esker.client.errors import error_of
 from esker.node.api import errors as member_errors
 from esker.node.api.status import STATUSES
+from esker.node.http2.client import STREAM_WINDOW
 from tests.unit.client.stub_server import HANG, TOKENS, Abort, StubServer
 from tests.unit.waiting import until
 
@@ -222,7 +222,7 @@ async def test_an_unread_stream_is_bounded_and_blocks_no_other(
     with await kv.open(rpcs.SNAPSHOT) as call:
         for _ in range(50):
             await kv.get("a")
-        assert sum(map(len, call._stream._messages)) <= STREAM_WINDOW
+        assert sum(map(len, call._stream.messages)) <= STREAM_WINDOW
         assert sum([len(response.blob) async for response in call]) == 24 << 20
 
 
@@ -250,7 +250,7 @@ async def test_mistakes_are_caught_before_sending(kv: Client, server: StubServer
 def test_importing_the_client_does_not_import_the_server() -> None:
     code = "import sys, esker; esker.connect(); print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    allowed = ("esker.client", "esker.node.api", "esker.node.codec", "esker.node.net.tls_trust")
+    allowed = ("esker.client", "esker.node.api", "esker.node.codec", "esker.node.http2")
     rest = {name for name in loaded if name.startswith("esker.") and not name.startswith(allowed)}
     assert rest == {
         "esker.mvcc",
@@ -258,5 +258,6 @@ def test_importing_the_client_does_not_import_the_server() -> None:
         "esker.mvcc.kv",
         "esker.node",
         "esker.node.net",
+        "esker.node.net.tls_trust",
     }
-    assert not {"aiohttp", "lmdb", "click", "cryptography", "dns"} & set(loaded)
+    assert not {"aiohttp", "lmdb", "click", "cryptography", "dns", "h2"} & set(loaded)
