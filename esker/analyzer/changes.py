@@ -5,19 +5,16 @@ A row maps a revision to a record. Both use the same revision encoding:
     main 8 bytes | '_' | sub 8 bytes           a put
     main 8 bytes | '_' | sub 8 bytes | 't'     a delete
 
-etcd's record is the protobuf message `mvccpb.KeyValue`. Go writes fields in field-number order and
-omits zero values:
-
-    0a key | 10 create revision | 18 mod revision | 20 version | 2a value | 30 lease
-
-esker's record is described in `mvcc/record.py`.
+etcd's record is the protobuf message `mvccpb.KeyValue`, and esker's is described in
+`mvcc/record.py`.
 """
 
 from __future__ import annotations
 
-import re
 import struct
 from collections.abc import Callable, Iterable
+from functools import cache
+from typing import Any
 
 from esker.mvcc.lmdb.checksums import CHECKSUM_BYTES
 from esker.mvcc.record import decode_tombstone, unpack_head
@@ -33,20 +30,6 @@ Decode = Callable[[Iterable[Row]], list[Change]]
 _PUT_BYTES, _DELETE_BYTES = 17, 18
 """Lengths of the encoded revision of a put and of a delete."""
 
-VARINT = rb"[\x80-\xff]*+."
-_BEFORE_VALUE = re.compile(
-    rb"(?:\x10" + VARINT + rb")?+(?:\x18" + VARINT + rb")?+(?:\x20" + VARINT + rb")?+"
-    rb"(?:\x2a(" + VARINT + rb"))?+",
-    re.DOTALL,
-).match
-"""Matches the fields between the key and the value, several times faster than a Python loop.
-Possessive quantifiers avoid backtracking state, which saves a third of the time.
-"""
-_ALL_BEFORE_VALUE = re.compile(
-    rb"\x10%b\x18%b\x20%b\x2a(%b)" % (VARINT, VARINT, VARINT, VARINT), re.DOTALL
-).match
-"""Twice as fast, for the usual record that has all four fields."""
-
 
 class BadRow(Exception):
     """A row does not have the expected format."""
@@ -57,21 +40,6 @@ def main_of(revision: bytes) -> int:
     return int.from_bytes(revision[:8], "big")
 
 
-def _damaged(revision: bytes) -> BadRow:
-    return BadRow(f"the record of revision {main_of(revision)} is damaged")
-
-
-def varint(data: bytes) -> int:
-    """
-    >>> varint(b"\\x96\\x01")
-    150
-    """
-    number = 0
-    for byte in reversed(data):
-        number = number << 7 | byte & 0x7F
-    return number
-
-
 def etcd_changes(rows: Iterable[Row]) -> list[Change]:
     """
     >>> row = (7).to_bytes(8, "big") + b"_" + bytes(8)
@@ -80,62 +48,37 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
     >>> main_of(put[0]), put[1:], delete[1:]
     (7, (b'k', b'ab', 5, 32), (b'k', None, 0, 21))
     """
+    from google.protobuf.message import DecodeError
+
     changes: list[Change] = []
+    parse = _key_value().FromString
     try:
         for revision, record in rows:
-            size = len(record)
-            if not size:
-                # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the
-                # revision.
-                continue
-            start = 2
-            end = 2 + record[1]
-            if end > 129 or record[0] != 0x0A:
-                start, end = _long_key(record)
-            key = record[start:end]
-            if len(revision) == _DELETE_BYTES:
-                changes.append((revision, key, None, 0, size + _DELETE_BYTES))
-                continue
-            found = _ALL_BEFORE_VALUE(record, end) or _BEFORE_VALUE(record, end)
-            value_start = found.end()  # type: ignore[union-attr]
-            value_end = value_start + _LENGTHS[found[1]]  # type: ignore[index,operator]
-            lease = 0
-            if value_end != size:
-                if value_end > size or record[value_end] != 0x30:
-                    raise _damaged(revision)
-                lease = varint(record[value_end + 1 :])
-                if lease >> 64:
-                    raise _damaged(revision)
-                if lease >> 63:  # Clients may choose a negative ID.
-                    lease -= 1 << 64
-            changes.append((revision, key, record[value_start:value_end], lease, size + _PUT_BYTES))
-    except IndexError as error:
-        raise BadRow("a record of a revision is too short") from error
+            # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the revision.
+            if size := len(record):
+                kv = parse(record)
+                if not (key := kv.key):
+                    raise DecodeError
+                if len(revision) == _DELETE_BYTES:
+                    changes.append((revision, key, None, 0, size + _DELETE_BYTES))
+                else:
+                    changes.append((revision, key, kv.value, kv.lease, size + _PUT_BYTES))
+    except DecodeError:
+        raise BadRow(f"the record of revision {main_of(revision)} is damaged") from None
     return changes
 
 
-class _Lengths(dict[bytes | None, int]):
-    """A cache of decoded value lengths. Most databases have only a few hundred distinct lengths,
-    and a length has at most three bytes, so the cache stays within a few megabytes.
-    """
+@cache
+def _key_value() -> Any:
+    """Return the class of `mvccpb.KeyValue`. Only etcd's files need the library's import."""
+    from google.protobuf import descriptor_pb2, message_factory
 
-    def __missing__(self, length: bytes | None) -> int:
-        self[length] = number = varint(length or b"")
-        return number
-
-
-_LENGTHS = _Lengths()
-
-
-def _long_key(record: bytes) -> tuple[int, int]:
-    """Return the start and end offsets of a key of 128 bytes or more."""
-    found = _LONG_KEY(record)
-    if found is None:
-        raise BadRow(f"a record has no key: {record[:16].hex()}")
-    return found.end(), found.end() + varint(found[1])
-
-
-_LONG_KEY = re.compile(rb"\x0a(" + VARINT + rb")", re.DOTALL).match
+    file, kind = descriptor_pb2.FileDescriptorProto(name="kv"), descriptor_pb2.FieldDescriptorProto
+    add = file.message_type.add(name="KeyValue").field.add
+    for number, name in enumerate(("key", "create", "mod", "version", "value", "lease"), 1):
+        is_bytes = name in ("key", "value")
+        add(name=name, number=number, type=kind.TYPE_BYTES if is_bytes else kind.TYPE_INT64)
+    return message_factory.GetMessages([file])["KeyValue"]
 
 
 def esker_changes(rows: Iterable[Row]) -> list[Change]:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import os
-import re
 import struct
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import Enum
 from functools import lru_cache
 from itertools import islice
@@ -16,21 +15,14 @@ from typing import Any, Protocol
 import lmdb
 import msgspec
 
-from esker.analyzer.changes import (
-    VARINT,
-    BadRow,
-    Change,
-    Row,
-    esker_changes,
-    etcd_changes,
-    main_of,
-    varint,
-)
+from esker.analyzer.changes import BadRow, Change, Row, esker_changes, etcd_changes, main_of
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
 from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
+from esker.objects.limits import Malformed
+from esker.objects.protobuf import wire_fields
 from esker.truncation import TruncatedFile, check_complete, digests, is_lmdb
 
 ROWS_PER_READ = 100
@@ -50,8 +42,6 @@ _READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32, "map_
 grows in the meantime.
 """
 _MAIN = struct.Struct(">Q")
-_LEASE_TTL = re.compile(rb"\x08" + VARINT + rb"\x10(" + VARINT + rb")", re.DOTALL).match
-"""Matches the ID and TTL fields of etcd's `leasepb.Lease`."""
 
 
 class SourceError(Exception):
@@ -106,10 +96,9 @@ class EtcdFile:
         self.is_from_esker = any(name.startswith(b"esker") for name in file.buckets)
         pages_before = file.pages_read
         self.leases = {
-            int.from_bytes(key, "big", signed=True): varint(found[1])
+            int.from_bytes(key, "big", signed=True): _ttl(value)
             for leaf in file.leaves(b"lease")
             for key, value in leaf.rows
-            if (found := _LEASE_TTL(value))
         }
         self.lease_table = (file.pages_read - pages_before) * file.page_size
         self.alarms = _alarms(key for key, _ in file.rows(b"alarm"))
@@ -209,6 +198,14 @@ class EskerFile:
         stats = [txn.stat(), *(txn.stat(self._tables[name]) for name in names)]
         pages = sum(s["branch_pages"] + s["leaf_pages"] + s["overflow_pages"] for s in stats)
         return int((2 + pages) * stats[0]["psize"])
+
+
+def _ttl(lease: bytes) -> int:
+    """Return the TTL in a `leasepb.Lease`."""
+    with suppress(Malformed):
+        if isinstance(ttl := dict(wire_fields(lease)).get(2, 0), int):
+            return ttl
+    raise BadRow("the record of a lease is damaged")
 
 
 def _alarms(keys: Iterable[bytes]) -> list[str]:

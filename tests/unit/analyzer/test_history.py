@@ -20,7 +20,7 @@ def test_etcd_lease_ids_are_signed_64_bit() -> None:
     histories.add(etcd_changes([(revision, record + b"\x01")]))
     assert dict(histories.items())[b"k"].lease == -1
     with pytest.raises(BadRow):
-        etcd_changes([(revision, record + b"\x02")])
+        etcd_changes([(revision, record + b"\xff\x01")])
 
 
 def test_the_number_of_keys_in_memory_is_limited() -> None:
