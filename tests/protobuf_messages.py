@@ -11,6 +11,7 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
+from esker.mvcc.varint import write_varint
 from esker.node import api
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
@@ -121,3 +122,10 @@ def _member(choice: Any, theirs: Any) -> Any:
     name = theirs.WhichOneof("member")
     (of,) = [field.of for field in fields_of(choice) if field.name == name]
     return _ours(of, getattr(theirs, name))
+
+
+def field(number: int, value: bytes | int) -> bytes:
+    """Encode one field."""
+    if isinstance(value, int):
+        return write_varint(number << 3) + write_varint(value)
+    return write_varint(number << 3 | 2) + write_varint(len(value)) + value

@@ -1,4 +1,4 @@
-"""The data and the requests of a large Kubernetes cluster. bench_kubernetes.py explains them."""
+"""The data and the requests of a large Kubernetes cluster. kubernetes.py explains them."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ from ssl import SSLContext
 from typing import NamedTuple
 
 from esker.bbolt.writer import BboltWriter
+from esker.mvcc.overlay import Row
 from esker.mvcc.revision import row_key
 from esker.node.api import messages
-from tests.bench.bench_space import Row
-from tests.bench.bench_space_kubernetes import field
 from tests.bench.lean_grpc import Connection, RpcFailed
-from tests.protobuf_messages import google
+from tests.protobuf_messages import field, google
 
 NODES = 5000
 API_SERVERS = 3
@@ -138,7 +137,6 @@ class Load:
         self.failures += ["no response"] * len(running)
 
     async def _attempt(self, request: Request, due: float) -> None:
-        self.record("generator's delay", due)
         try:
             await request(due)
         except Exception as error:
@@ -250,10 +248,10 @@ class ApiServers(Load):
         await connection.call("Lease/LeaseRevoke", field(1, self._leases.pop(0)))
         self.record("lease grant and expiry", due)
 
-    async def compact(self, due: float, *, physical: bool = False) -> None:
+    async def compact(self, due: float) -> None:
         """Compact to the revision at the previous call, or else to that of the snapshot."""
         revision, self._compact_to = self._compact_to, self._revision
-        request = field(1, revision) + field(2, int(physical))
+        request = field(1, revision)
         await self._connections[LEASES][0].call("KV/Compact", request)
         self.record("compaction request", due)
 

@@ -9,7 +9,7 @@ from esker.node.codec.protobuf import writer
 from esker.node.files.etcd_files.convert import ConversionError
 from esker.node.files.etcd_files.replay import replay
 from esker.raft.core.types import Entry, EntryType
-from tests.bench.bench_space_kubernetes import field
+from tests.protobuf_messages import field
 from tests.unit.node.apply_fixture import Machine
 
 TXN_FIELD, ROLE_ADD_FIELD = 6, 1200

@@ -10,7 +10,7 @@ import pytest
 
 from esker.node.files.etcd_files.convert import ConversionError
 from esker.node.files.etcd_files.wal import read_wal
-from tests.bench.bench_space_kubernetes import field
+from tests.protobuf_messages import field
 
 ENTRY, CRC = 2, 4
 LOG = [(1, 1), (1, 2), (1, 3), (2, 2), (2, 3)]

@@ -1,19 +1,15 @@
-"""Measures `eskerctl space --from` on a large database of Kubernetes objects.
-
-    python -m tests.bench.bench_space_kubernetes [--gigabytes 2] [--file PATH] [--write-only]
+"""Writes a large database of Kubernetes objects.
 
 The objects are copies of those in a real API server's snapshot, each with its own name, namespace,
 owner, UID and timestamps. The cluster has 2,000 nodes and up to 60,000 pods in 400 namespaces, and
-is never compacted. An existing `--file` is used again.
+is never compacted.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
 import re
-import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import count, takewhile
@@ -24,10 +20,11 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
+from esker.mvcc.overlay import Row
 from esker.mvcc.revision import row_key, tombstone_key
-from tests.bench.bench_cluster import environment
-from tests.bench.bench_space import Row, loop_seconds, run, varint
+from esker.mvcc.varint import write_varint
 from tests.etcd_snapshots import read
+from tests.protobuf_messages import field
 
 NODES = 2000
 PODS = 60_000
@@ -47,12 +44,6 @@ Write = tuple[bytes, bytes | None]
 
 def fields(message: bytes) -> list[tuple[int, bytes | int]]:
     return [(each.field_number, each.data) for each in UnknownFieldSet(Empty.FromString(message))]
-
-
-def field(number: int, value: bytes | int) -> bytes:
-    if isinstance(value, int):
-        return varint(number << 3) + varint(value)
-    return varint(number << 3 | 2) + varint(len(value)) + value
 
 
 def edited(message: bytes, number: int, edit: Callable[[bytes], bytes]) -> bytes:
@@ -86,7 +77,10 @@ class Template:
         """Only the latest timestamp becomes `second`, so that few fields differ between writes."""
         key, value = self.key, self.value
         latest = max(self._times, key=lambda encoded: encoded[::-1])
-        changes = {self.uids[0]: uid(identity), latest: b"\x08%b\x10" % varint(second)} | changes
+        changes = {
+            self.uids[0]: uid(identity),
+            latest: b"\x08%b\x10" % write_varint(second),
+        } | changes
         for old, new in changes.items():
             assert len(old) == len(new), (old, new)
             key, value = key.replace(old, new), value.replace(old, new)
@@ -168,27 +162,3 @@ def write_database(path: Path, size: float) -> None:
         )
         writer.add_bucket(b"meta", [])
         writer.finish()
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--gigabytes", type=float, default=2.0)
-    parser.add_argument("--file", type=Path)
-    parser.add_argument("--write-only", action="store_true")
-    options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as temporary:
-        path = options.file or Path(temporary, "db")
-        if not path.exists():
-            write_database(path, options.gigabytes * 1e9)
-        if options.write_only:
-            return
-        print(json.dumps({**environment(), "loop_seconds": round(loop_seconds(), 2)}))
-        cost = run("esker.ctl", "space", "--from", str(path.resolve()))
-        print(
-            f"{path.stat().st_size / 1e9:.2f} GB: {cost.seconds:.1f} s, {cost.cpu:.1f} s of CPU,"
-            f" {cost.memory / 1e6:.0f} MB of memory"
-        )
-
-
-if __name__ == "__main__":
-    main()
