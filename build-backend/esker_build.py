@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import io
 import os
-import platform
 import re
 import shlex
 import subprocess
@@ -113,10 +112,7 @@ def _compiler_problem() -> str:
 
 def extensions(directory: str) -> list[Extension]:
     """Return everything that the compiled build adds. Generated code goes into `directory`."""
-    found = _translate(_compiled_modules(), directory)
-    if (sys.platform, platform.machine()) == ("linux", "x86_64") and sys.maxsize > 2**32:
-        found.append(Extension("esker.mvcc._row_loops", ["esker/mvcc/_row_loops.c"]))
-    return found
+    return _translate(_compiled_modules(), directory)
 
 
 def _compiled_modules() -> list[str]:

@@ -70,7 +70,7 @@ class Backend(Protocol):
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return a row's latest value, or None if it does not exist."""
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
+    def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of these keys in the same order, with None for missing rows."""
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:

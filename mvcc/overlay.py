@@ -35,7 +35,7 @@ class StoredRows(Protocol):
 
     def get(self, table: str, key: bytes) -> bytes | None: ...
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
+    def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         """Like `get`, for each key."""
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
@@ -116,7 +116,10 @@ class Overlay:
         batch.size += sum(map(len, keys))
 
     def pending_bytes(self) -> int:
-        return sum([batch.size for batch in self._batches])
+        size = 0
+        for batch in self._batches:
+            size += batch.size
+        return size
 
     def begin_entries(self) -> None:
         self._in_entry = True
@@ -159,7 +162,7 @@ class Overlay:
                 return rows[key]
         return self._rows.get(table, key)
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
+    def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         found = self._rows.get_many(table, keys)
         for rows in self._changes(table):
             found = list(map(rows.get, keys, found))

@@ -7,12 +7,12 @@ therefore copied and never decoded. JSON, sorting and filters iterate over it, w
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import overload
 
 from esker.mvcc.kv import KeyValue
-from esker.mvcc.record import decode_put, decode_puts, encode_put
+from esker.mvcc.record import decode_put, encode_put
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, keys_in_slice
 
 
@@ -44,7 +44,7 @@ class StoredPairs(Sequence[KeyValue]):
         return len(self.rows)
 
     def __iter__(self) -> Iterator[KeyValue]:
-        return decode_puts(self.mains, self.rows)
+        return map(decode_put, self.mains, self.rows)
 
     @overload
     def __getitem__(self, at: int) -> KeyValue: ...
@@ -80,16 +80,19 @@ class StoredPairs(Sequence[KeyValue]):
 Pairs = list[KeyValue] | StoredPairs
 
 
-def sizes_of(kvs: Sequence[KeyValue]) -> Iterable[int]:
+def sizes_of(kvs: Sequence[KeyValue]) -> list[int]:
     """Return the approximate size of each pair in bytes, not counting PAIR_BYTES."""
     if type(kvs) is StoredPairs:
-        return map(len, kvs.rows)
+        return [len(row) for row in kvs.rows]
     return [len(kv.key) + len(kv.value) for kv in kvs]
 
 
 def bytes_of(kvs: Sequence[KeyValue]) -> int:
     """Estimate the memory that these pairs use."""
-    return PAIR_BYTES * len(kvs) + sum(sizes_of(kvs))
+    size = PAIR_BYTES * len(kvs)
+    for each in sizes_of(kvs):
+        size += each
+    return size
 
 
 def kv_slices(kvs: Pairs) -> Iterator[Pairs]:

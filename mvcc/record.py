@@ -16,45 +16,22 @@ The backend adds a checksum to every row, so the decoders here only reject what 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from typing import Final
 
-from mypy_extensions import mypyc_attr
+from librt.strings import BytesWriter, write_i64_be, write_u32_be
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
-from esker.mvcc.revision import decode_row_key, is_tombstone
-from esker.mvcc.row_loops import join_kvs
-from esker.mvcc.varint import write_varint
+from esker.mvcc.revision import is_tombstone, main_of
+from esker.mvcc.varint import append_field, write_varint
 
 _HEAD: Final = struct.Struct(">qqqBIBB")
-HEAD_BYTES: Final = _HEAD.size
+HEAD_BYTES: Final = 31
 unpack_head: Final[Callable[[bytes], tuple[int, int, int, int, int, int, int]]] = _HEAD.unpack_from
 """Return the fields of a put's header unchecked, for loops that cannot afford `decode_head`."""
 
-_CACHED_MAX: Final = 4096
-
-
-@mypyc_attr(native_class=False)
-class _Varints(dict[int, bytes]):
-    """A cache: number -> `tag` and varint. Encoding a put's numbers afresh would add 5% to its
-    cost, and most of them recur.
-    """
-
-    def __init__(self, tag: bytes) -> None:
-        self._tag = tag
-
-    def __missing__(self, number: int) -> bytes:
-        if len(self) >= _CACHED_MAX:
-            self.clear()
-        self[number] = encoded = self._tag + write_varint(number)
-        return encoded
-
-
-_KEY, _VERSION, _VALUE, _LEASE, _BARE = map(_Varints, (b"\x0a", b"\x20", b"\x2a", b"\x30", b""))
-# Revisions do not recur, but what remains without their low seven bits does.
-_CREATE_LOW: Final = [bytes([0x10, low | 128]) for low in range(128)]
-_MOD_LOW: Final = [bytes([0x18, low | 128]) for low in range(128)]
+_GAP_AT: Final = 29
 
 
 def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
@@ -67,16 +44,25 @@ def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
     """
     if not key:  # The placeholder that etcd's `snapshot restore --bump-revision` writes.
         return _HEAD.pack(create_revision, version, lease, HEAD_BYTES, HEAD_BYTES, 0, 0)
-    if create_revision > 127 and mod_revision > 127:
-        gap = _CREATE_LOW[create_revision & 127] + _BARE[create_revision >> 7]
-        gap += _MOD_LOW[mod_revision & 127] + _BARE[mod_revision >> 7]
-    else:
-        gap = b"\x10" + _BARE[create_revision] + b"\x18" + _BARE[mod_revision]
-    gap += _VERSION[version] + _VALUE[len(value)] if value else _VERSION[version]
-    before, tail = _KEY[len(key)], _LEASE[lease] if lease else b""
-    start = HEAD_BYTES + len(before)
-    head = _HEAD.pack(create_revision, version, lease, start, start + len(key), len(gap), len(tail))
-    return b"".join((head, before, key, gap, value, tail))
+    start = HEAD_BYTES + 1 + (1 if len(key) < 128 else len(write_varint(len(key))))
+    tail = b"\x30" + write_varint(lease) if lease else b""
+    out = BytesWriter()
+    write_i64_be(out, create_revision)
+    write_i64_be(out, version)
+    write_i64_be(out, lease)
+    out.append(start)
+    write_u32_be(out, start + len(key))
+    out.append(0)  # The gap, which is known below.
+    out.append(len(tail))
+    append_field(out, 0x0A, len(key))
+    out.write(key)
+    append_field(out, 0x10, create_revision)
+    append_field(out, 0x18, mod_revision)
+    append_field(out, 0x20, version)
+    if value:
+        append_field(out, 0x2A, len(value))
+    out[_GAP_AT] = len(out) - start - len(key)
+    return out.getvalue() + value + tail
 
 
 def encode_tombstone(key: bytes) -> bytes:
@@ -84,13 +70,16 @@ def encode_tombstone(key: bytes) -> bytes:
     >>> decode_tombstone(encode_tombstone(b"key"))
     b'key'
     """
-    return _KEY[len(key)] + key
+    out = BytesWriter()
+    append_field(out, 0x0A, len(key))
+    out.write(key)
+    return out.getvalue()
 
 
 def decode_tombstone(row: bytes) -> bytes:
     """Return the deleted key. Raises CorruptionError if the row is not a tombstone."""
     for start in range(2, min(len(row), 6) + 1):
-        if row[:start] == _KEY[len(row) - start]:
+        if row[:start] == b"\x0a" + write_varint(len(row) - start):
             return row[start:]
     raise _invalid("tombstone", row)
 
@@ -123,21 +112,17 @@ def decode_put(mod_revision: int, row: bytes) -> KeyValue:
     return KeyValue(row[start:end], value, created, mod_revision, version, lease)
 
 
-def decode_puts(mod_revisions: Sequence[int], rows: Sequence[bytes]) -> Iterator[KeyValue]:
-    """Decode many puts of at least HEAD_BYTES each. `decode_put` is inlined for speed."""
-    for main, row in zip(mod_revisions, rows, strict=True):
-        created, version, lease, start, end, gap, tail = unpack_head(row)
-        value = row[end + gap : -tail or None]
-        yield KeyValue(row[start:end], value, created, main, version, lease)
-
-
 def join_puts(rows: list[bytes]) -> bytes:
     """Return the messages in these puts as the field `kvs` of a RangeResponse.
 
     >>> join_puts([encode_put(b"k", b"v", 2, 3, 1, 0)]).hex(" ")
     '12 0c 0a 01 6b 10 02 18 03 20 01 2a 01 76'
     """
-    return join_kvs(rows, HEAD_BYTES)
+    out = BytesWriter()
+    for row in rows:
+        append_field(out, 0x12, len(row) - HEAD_BYTES)
+        out.write(row[HEAD_BYTES:])
+    return out.getvalue()
 
 
 def _invalid(kind: str, row: bytes) -> CorruptionError:
@@ -156,7 +141,7 @@ def decode_event(key: bytes, row: bytes) -> Event:
     >>> decode_event(tombstone_key(4, 0), encode_tombstone(b"key")).type
     <EventType.DELETE: 1>
     """
-    main = decode_row_key(key).main
+    main = main_of(key)
     if is_tombstone(key):
         return Event(EventType.DELETE, KeyValue(decode_tombstone(row), mod_revision=main))
     return Event(EventType.PUT, decode_put(main, row))

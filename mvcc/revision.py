@@ -10,19 +10,16 @@
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Callable
 from typing import Final, NamedTuple
+
+from librt.strings import BytesWriter, read_i64_be, write_i64_be
 
 from esker.mvcc.errors import CorruptionError
 
 ROW_KEY_BYTES: Final = 17
 TOMBSTONE_MARK: Final = b"t"
-
-_ROW_KEY: Final = struct.Struct(">qcq")
-_MAIN: Final = struct.Struct(">q")
-unpack_row_key: Final[Callable[[bytes], tuple[int, bytes, int]]] = _ROW_KEY.unpack_from
-"""Return a put's (main, mark, sub) unchecked, for loops that cannot afford `decode_row_key`."""
+MARK_AT: Final = 8
+_MARK: Final = 0x5F
 
 
 class Revision(NamedTuple):
@@ -42,7 +39,11 @@ def row_key(main: int, sub: int) -> bytes:
     >>> row_key(5, 1).hex()
     '00000000000000055f0000000000000001'
     """
-    return _ROW_KEY.pack(main, b"_", sub)
+    out = BytesWriter()
+    write_i64_be(out, main)
+    out.append(_MARK)
+    write_i64_be(out, sub)
+    return out.getvalue()
 
 
 def tombstone_key(main: int, sub: int) -> bytes:
@@ -51,7 +52,7 @@ def tombstone_key(main: int, sub: int) -> bytes:
     >>> is_tombstone(tombstone_key(5, 1)), is_tombstone(row_key(5, 1))
     (True, False)
     """
-    return _ROW_KEY.pack(main, b"_", sub) + TOMBSTONE_MARK
+    return row_key(main, sub) + TOMBSTONE_MARK
 
 
 def is_tombstone(key: bytes) -> bool:
@@ -65,13 +66,21 @@ def decode_row_key(key: bytes) -> Revision:
     >>> decode_row_key(tombstone_key(5, 1))
     Revision(main=5, sub=1)
     """
-    if len(key) == ROW_KEY_BYTES or (
-        len(key) == ROW_KEY_BYTES + 1 and key.endswith(TOMBSTONE_MARK)
-    ):
-        main, mark, sub = _ROW_KEY.unpack_from(key)
-        if mark == b"_" and main >= 0 and sub >= 0:
-            return Revision(main, sub)
+    return Revision(main_of(key), sub_of(key))
+
+
+def main_of(key: bytes) -> int:
+    """Like `decode_row_key`, for only the transaction."""
+    if key[ROW_KEY_BYTES:] in (b"", TOMBSTONE_MARK) and len(key) >= ROW_KEY_BYTES:
+        main: int = read_i64_be(key, 0)
+        if key[MARK_AT] == _MARK and main >= 0 and sub_of(key) >= 0:
+            return main
     raise CorruptionError(f"invalid row key: {key.hex()}")
+
+
+def sub_of(key: bytes) -> int:
+    """Return the number of the change in a valid row key."""
+    return read_i64_be(key, MARK_AT + 1)
 
 
 def first_row_key(main: int) -> bytes:
@@ -80,7 +89,7 @@ def first_row_key(main: int) -> bytes:
     >>> row_key(4, 9) < first_row_key(5) < row_key(5, 0)
     True
     """
-    return _MAIN.pack(main)
+    return main.to_bytes(8, signed=True)
 
 
 def last_gap(before: Revision, keys: list[bytes]) -> int:
@@ -96,7 +105,7 @@ def last_gap(before: Revision, keys: list[bytes]) -> int:
     """
     gap, (last_main, last_sub) = 0, before
     for key in keys:
-        main, _, sub = unpack_row_key(key)
+        main, sub = main_of(key), sub_of(key)
         follows = (main == last_main and sub == last_sub + 1) if sub else main == last_main + 1
         if not follows:
             gap = main

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Final, cast
+from typing import Final
 
 from esker.mvcc import steps
 from esker.mvcc.backend import KEY, Backend
@@ -15,8 +15,7 @@ from esker.mvcc.hash_kv import HashKV
 from esker.mvcc.kv import KeyValue
 from esker.mvcc.pairs import StoredPairs, bytes_of
 from esker.mvcc.record import HEAD_BYTES, decode_put
-from esker.mvcc.revision import row_key
-from esker.mvcc.row_loops import row_keys
+from esker.mvcc.revision import main_of, sub_of
 from esker.mvcc.tree_index import Span, TreeIndex
 
 FIRST_REV: Final = 1
@@ -92,36 +91,31 @@ class StoreState:
         self.page_counts = PageCounts()
         self.compaction_hashes: deque[HashKV] = deque(maxlen=COMPACTION_HASHES_MAX)
 
-    def read(self, revision: tuple[int, int]) -> KeyValue:
-        """Return the pair written at a revision, which must come from the index."""
-        return decode_put(revision[0], self.read_row(revision))
+    def read(self, row_key: bytes) -> KeyValue:
+        """Return the pair in a row, whose key must come from the index."""
+        return decode_put(main_of(row_key), self.read_row(row_key))
 
-    def read_row(self, revision: tuple[int, int]) -> bytes:
+    def read_row(self, row_key: bytes) -> bytes:
         """Like `read`, but return the put record."""
-        main, sub = revision
-        return self._checked(self.backend.get(KEY, row_key(main, sub)), main, sub)
+        return self._checked(row_key, self.backend.get(KEY, row_key))
 
-    def read_many(self, revisions: list[tuple[int, int]]) -> StoredPairs:
-        """Return the pairs written at these revisions, in the same order."""
-        found = self.backend.get_many(KEY, row_keys(revisions))
-        rows = cast("list[bytes]", found)
-        if not all(found) or min(map(len, rows), default=HEAD_BYTES) < HEAD_BYTES:
-            for row, (main, sub) in zip(found, revisions, strict=True):
-                self._checked(row, main, sub)
-        return StoredPairs([main for main, _ in revisions], rows)
+    def read_many(self, row_keys: list[bytes]) -> StoredPairs:
+        """Return the pairs in these rows, in the same order."""
+        found = self.backend.get_many(KEY, row_keys)
+        rows = [self._checked(key, found[at]) for at, key in enumerate(row_keys)]
+        return StoredPairs([main_of(key) for key in row_keys], rows)
 
-    def _checked(self, row: bytes | None, main: int, sub: int) -> bytes:
-        if row is None:
-            raise self.backend.damaged(f"no row for revision {main}.{sub}")
-        if len(row) < HEAD_BYTES:
-            raise self.backend.damaged(f"invalid put record at {main}.{sub}: {len(row)} bytes")
-        return row
+    def _checked(self, row_key: bytes, row: bytes | None) -> bytes:
+        if row is not None and len(row) >= HEAD_BYTES:
+            return row
+        problem = "no row" if row is None else f"an invalid put record of {len(row)} bytes"
+        raise self.backend.damaged(f"{problem} for revision {main_of(row_key)}.{sub_of(row_key)}")
 
-    def read_parts(self, revisions: list[tuple[int, int]]) -> Iterator[StoredPairs]:
+    def read_parts(self, row_keys: list[bytes]) -> Iterator[StoredPairs]:
         """Like `read_many`, but yield the pairs in chunks of about one slice."""
         start, count = 0, min(FIRST_ROWS, steps.keys_in_slice())
-        while start < len(revisions):
-            part = self.read_many(revisions[start : start + count])
+        while start < len(row_keys):
+            part = self.read_many(row_keys[start : start + count])
             start += count
             average = bytes_of(part) // len(part)
             yield part  # The caller may empty it.
@@ -129,4 +123,4 @@ class StoreState:
 
     def lease_of(self, key: bytes) -> int:
         """Return the lease of a key, or 0 if it has none."""
-        return self.leases.get(key, 0)
+        return self.leases.get(key, 0) if self.leases else 0

@@ -20,7 +20,7 @@ from typing import Final
 from sortedcontainers import SortedList
 
 from esker.mvcc.key_index import KeyIndex
-from esker.mvcc.revision import ROW_KEY_BYTES, is_tombstone
+from esker.mvcc.revision import is_tombstone
 from esker.mvcc.tombstones import Tombstones
 
 _INT64: Final = struct.Struct(">q")
@@ -94,15 +94,6 @@ class Journal:
         """Record a change. `main` must not decrease between calls."""
         self._mains += _INT64.pack(main)
         self._entries.append(entry)
-
-    def note_rows(self, row_keys: list[bytes], entries: list[KeyIndex]) -> None:
-        """Record many changes, given their row keys."""
-        joined = b"".join(row_keys)
-        mains = bytearray(_WIDTH * len(row_keys))
-        for i in range(_WIDTH):  # A row key starts with main: copy byte i of every key in one go.
-            mains[i::_WIDTH] = joined[i::ROW_KEY_BYTES]
-        self._mains += mains
-        self._entries += entries
 
     def keep(self, main: int, entry: KeyIndex) -> None:
         """Defer a visit to the next compaction."""
@@ -214,7 +205,7 @@ class TreeIndex:
         if gone := list(islice(self.gone.irange(span.start, end, (True, False)), limit)):
             keys = sorted(keys + gone)[:limit]  # Merges the two runs in linear time.
         rest = span.after(keys[-1]) if len(keys) == limit else None
-        entries = map(self.entries.__getitem__, keys)
+        entries = [self.entries[key] for key in keys]
         return [e for e in entries if 0 < e.created <= revision or e.at(revision)], rest
 
     def compact(self, revision: int, visits: int) -> list[bytes] | None:

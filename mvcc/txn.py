@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import chain, groupby, islice
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
@@ -32,7 +32,7 @@ from esker.mvcc.kv import (
 )
 from esker.mvcc.pairs import Pairs, StoredPairs, bytes_of
 from esker.mvcc.record import encode_put, encode_tombstone
-from esker.mvcc.revision import row_key, tombstone_key
+from esker.mvcc.revision import main_of, row_key, tombstone_key
 from esker.mvcc.state import StoreState
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
 from esker.mvcc.tree_index import Span
@@ -53,12 +53,8 @@ _SORT_KEYS: dict[int, Callable[[KeyValue], Any]] = {
 }
 
 
-class LeaseChange(NamedTuple):
-    """A key moved from lease `before` to lease `after`; 0 means no lease."""
-
-    key: bytes
-    before: int
-    after: int
+LeaseChange = tuple[bytes, int, int]
+"""A key, and its lease before and after a write; 0 means no lease."""
 
 
 class Deleted(NamedTuple):
@@ -194,17 +190,19 @@ class ReadTxn:
 
         The entries are read now, because they can change between slices, and the rows lazily.
         """
-        store = self._store
         if not keys_only:
-            found = [(e.main, e.sub) if e.main <= revision else e.at(revision) for e in entries]
-            return store.read_parts(cast("list[tuple[int, int]]", found))
+            return self._store.read_parts([cast(bytes, entry.at(revision)) for entry in entries])
+        store = self._store
         runs: list[Iterable[StoredPairs]] = []
-        lease_of = store.leases.get
-        for unchanged, group in groupby(entries, lambda entry: entry.main <= revision):
-            run = list(group)
+        start = 0
+        while start < len(entries):
+            unchanged, end = entries[start].main <= revision, start + 1
+            while end < len(entries) and (entries[end].main <= revision) == unchanged:
+                end += 1
+            run, start = entries[start:end], end
             if unchanged:
                 rows = [
-                    encode_put(e.key, b"", e.created, e.main, e.version, lease_of(e.key, 0))
+                    encode_put(e.key, b"", e.created, e.main, e.version, store.lease_of(e.key))
                     for e in run
                 ]
                 runs.append([StoredPairs([e.main for e in run], rows)])
@@ -232,7 +230,7 @@ class ReadTxn:
             return RangeResult(StoredPairs([], []), 0, False, self.revision)
         if options.count_only:
             return RangeResult([], 1, False, self.revision)
-        stored = StoredPairs([found[0]], [self._store.read_row(found)])
+        stored = StoredPairs([main_of(found)], [self._store.read_row(found)])
         if options.keys_only:
             stored = stored.without_values()
         kvs = _filter(list(stored), options) if has_filters(options) else stored
@@ -280,7 +278,7 @@ class WriteTxn(ReadTxn):
         # The index skips deleted keys, so each slice starts at the first remaining one.
         while entries := self._store.index.present(span, limit):
             if prev_kv:
-                for stored in self._store.read_parts([(each.main, each.sub) for each in entries]):
+                for stored in self._read_entries(entries, self._main, keys_only=False):
                     prev_kvs += (part := list(stored))
                     size = bytes_of(part)
                     yield Work(size, size)
@@ -335,7 +333,7 @@ class WriteTxn(ReadTxn):
         before = self._store.leases.get(key, 0)
         if before == lease:
             return
-        self.lease_changes.append(LeaseChange(key, before, lease))
+        self.lease_changes.append((key, before, lease))
         if lease:
             self._store.leases[key] = lease
         else:

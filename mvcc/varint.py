@@ -1,15 +1,27 @@
-"""Protobuf's encoding of integers, which rows and responses share."""
+"""Protobuf's encoding of integers, which rows and responses share. The protobuf library has no
+public function for this.
+"""
+
+from librt.strings import BytesWriter
+
+
+def append_varint(out: BytesWriter, value: int) -> None:
+    """Encode an int64 or a uint64."""
+    if value < 0:
+        value &= (1 << 64) - 1
+    while value > 127:
+        out.append(value & 127 | 128)
+        value >>= 7
+    out.append(value)
+
+
+def append_field(out: BytesWriter, tag: int, value: int) -> None:
+    """Encode a one-byte tag, and an integer or a size."""
+    out.append(tag)
+    append_varint(out, value)
 
 
 def write_varint(value: int) -> bytes:
-    """Encode an int64 or a uint64. The protobuf library has no public function for this."""
-    if value < 0:
-        value &= (1 << 64) - 1
-    if value < 128:
-        return value.to_bytes()
-    encoded = bytearray()
-    while value > 127:
-        encoded.append(value & 127 | 128)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
+    out = BytesWriter()
+    append_varint(out, value)
+    return out.getvalue()

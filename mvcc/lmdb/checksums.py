@@ -9,26 +9,24 @@ table, and every transaction rewrites it.
 
 Later formats must keep the manifest's place, checksum and first four bytes, so that this release
 can tell them from damage.
-
-Do not compile this module: the writer thread runs its loops over whole batches, and compiled loops
-do not hand over the GIL.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import islice
 from typing import Any, Final
 
 import lmdb
 import msgspec
-from google_crc32c import value as crc32c
+from google_crc32c import value as _crc32c
+from librt.strings import read_u32_le
 
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError, NewerFormat
 from esker.mvcc.overlay import Row
-from esker.mvcc.row_loops import INTACT, all_intact, sum_checksums
 
 FORMAT = 2
 """The version of the file format."""
@@ -38,7 +36,13 @@ CHECKSUM_BYTES: Final = 4
 ONE_ROW = 1 << 64
 """A tally is one integer: each row adds this, plus its checksum."""
 
-_CRC = struct.Struct("<I")
+_INTACT: Final = 0x48674BC7
+"""The CRC-32C of any bytes that end in their own CRC-32C."""
+_WRITE_ROWS: Final = 1000
+"""Rows per call of LMDB. That releases the GIL, which a compiled loop would never hand over."""
+
+crc32c: Final[Callable[[bytes], int]] = _crc32c
+_pack_crc: Final[Callable[[int], bytes]] = struct.Struct("<I").pack
 _FORMAT = struct.Struct(">I")
 _DAMAGE = (
     lmdb.CorruptedError,
@@ -66,8 +70,9 @@ def failure_of(error: Exception, path: str) -> MvccError:
 
 def seal(rows: Iterable[tuple[bytes, bytes | None]]) -> list[Row]:
     """Append each row's checksum to its value, and leave out the rows without a value."""
-    pack = _CRC.pack
-    return [(key, value + pack(crc32c(key + value))) for key, value in rows if value is not None]
+    return [
+        (key, value + _pack_crc(crc32c(key + value))) for key, value in rows if value is not None
+    ]
 
 
 def unseal(table: str, key: bytes, stored: bytes) -> bytes:
@@ -76,31 +81,34 @@ def unseal(table: str, key: bytes, stored: bytes) -> bytes:
     >>> unseal("meta", *seal([(b"key", b"value")])[0])
     b'value'
     """
-    if crc32c(key + stored) != INTACT:
-        raise mismatch(table, key)
+    _check(table, key, stored)
     return stored[:-CHECKSUM_BYTES]
 
 
 def unseal_all(table: str, rows: list[Row]) -> list[Row]:
     """Like `unseal`, for many rows."""
-    check_all(table, rows)
-    return [(key, stored[:-CHECKSUM_BYTES]) for key, stored in rows]
+    return [(key, unseal(table, key, stored)) for key, stored in rows]
 
 
 def check_all(table: str, rows: list[Row]) -> None:
     """Raise CorruptionError if a stored row does not match its checksum."""
-    if not all_intact(rows):
-        for row in rows:
-            unseal(table, *row)
+    for key, stored in rows:
+        _check(table, key, stored)
 
 
-def mismatch(table: str, key: bytes) -> CorruptionError:
-    return CorruptionError(f"row {key[:32].hex()} of table {table!r} does not match its checksum")
+def _check(table: str, key: bytes, stored: bytes) -> None:
+    if len(stored) < CHECKSUM_BYTES or crc32c(key + stored) != _INTACT:
+        row = key[:32].hex()
+        raise CorruptionError(f"row {row} of table {table!r} does not match its checksum")
 
 
 def tally(rows: list[Row]) -> int:
-    """Return what these stored rows add to their table's tally."""
-    return len(rows) * ONE_ROW + sum_checksums(rows)
+    """Return what these intact rows add to their table's tally."""
+    total = 0
+    for _, stored in rows:
+        checksum: int = read_u32_le(stored, len(stored) - CHECKSUM_BYTES)
+        total += checksum
+    return len(rows) * ONE_ROW + total
 
 
 def check_tally(table: str, found: int, committed: int) -> None:
@@ -176,25 +184,34 @@ class Transaction:
 
         Raises CorruptionError if an old row is damaged, or a new KEY row is not above all others.
         """
+        added: list[Row] = []
+        removed: list[Row] = []
+        items = iter(changes.items())
+        while part := list(islice(items, _WRITE_ROWS)):
+            new, old = self._write(table, part)
+            self._tallies[table] += tally(new) - tally(old)
+            added += new
+            removed += old
+        return added, removed
+
+    def _write(
+        self, table: str, changes: list[tuple[bytes, bytes | None]]
+    ) -> tuple[list[Row], list[Row]]:
         txn, db = self._txn, self._tables[table]
-        added = seal(changes.items())
+        added = seal(changes)
         removed: list[Row] = []
         with txn.cursor(db) as cursor:
             if table != KEY:
                 removed = cursor.getmulti([key for key, _ in added])
                 check_all(table, removed)
-            # Use a single call: with one per row, the two threads would trade the GIL every time.
             _, count = cursor.putmulti(added, append=table == KEY)
         if table == KEY and count != len(added):
             raise CorruptionError(
                 f"{len(added) - count} of {len(added)} revisions from {added[0][0].hex()} on"
                 " are not above the stored ones"
             )
-        if len(added) < len(changes):
-            for key, value in changes.items():
-                if value is None and (stored := txn.pop(key, db=db)) is not None:
-                    if crc32c(key + stored) != INTACT:
-                        raise mismatch(table, key)
-                    removed.append((key, stored[-CHECKSUM_BYTES:]))
-        self._tallies[table] += tally(added) - tally(removed)
+        for key, value in changes:
+            if value is None and (stored := txn.pop(key, db=db)) is not None:
+                _check(table, key, stored)
+                removed.append((key, stored[-CHECKSUM_BYTES:]))
         return added, removed

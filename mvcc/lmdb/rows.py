@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from itertools import islice
 from operator import ge
 
 import lmdb
 
 from esker.mvcc.errors import CorruptionError, MvccError
-from esker.mvcc.lmdb.checksums import CHECKSUM_BYTES, check_all, unseal, unseal_all
+from esker.mvcc.lmdb.checksums import unseal, unseal_all
 from esker.mvcc.lmdb.generations import Generation
 from esker.mvcc.overlay import Row
 
@@ -43,14 +43,19 @@ class CommittedRows:
         except (lmdb.Error, CorruptionError) as error:
             raise self._failed(error, self.generation) from error
 
-    def get_many(self, table: str, keys: Sequence[bytes]) -> list[bytes | None]:
+    def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         try:
             with self._txn.cursor(self.generation.tables[table]) as cursor:
                 rows: list[Row] = cursor.getmulti(keys)
-            if len(rows) == len(keys):
-                check_all(table, rows)
-                return [stored[:-CHECKSUM_BYTES] for _, stored in rows]
-            return list(map(dict(unseal_all(table, rows)).get, keys))
+            found: list[bytes | None] = []
+            at = 0
+            for key in keys:  # LMDB leaves out the missing rows.
+                if at < len(rows) and rows[at][0] == key:
+                    found.append(unseal(table, key, rows[at][1]))
+                    at += 1
+                else:
+                    found.append(None)
+            return found
         except (lmdb.Error, CorruptionError) as error:
             raise self._failed(error, self.generation) from error
 

@@ -17,6 +17,7 @@ import struct
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from librt.strings import read_u64_be
 
 from esker.node.api.log_messages import (
     AuthTokenRequest,
@@ -99,7 +100,7 @@ Request = (
     | AuthRequest
 )
 
-KINDS: dict[int, type[Any]] = {
+KINDS: Final[dict[int, type[Any]]] = {
     1: PutRequest,
     2: DeleteRangeRequest,
     3: TxnRequest,
@@ -138,6 +139,7 @@ backend key.
 """
 
 _HEAD: Final = struct.Struct(">BQ")
+_HEAD_BYTES: Final = 9
 _SIGNED: Final = 0x80
 _IDENTITY: Final = struct.Struct(">QB")
 _KIND_OF: Final = {cls: kind for kind, cls in KINDS.items()}
@@ -163,7 +165,7 @@ def encode(request_id: int, request: Request, identity: Identity | None = None) 
 
 def request_id_of(data: bytes) -> int:
     """The request ID, without decoding the request; 0 if the entry is too short."""
-    return _HEAD.unpack_from(data)[1] if len(data) >= _HEAD.size else 0
+    return read_u64_be(data, 1) if len(data) >= _HEAD_BYTES else 0
 
 
 def type_of(data: bytes) -> type[Request]:
@@ -180,35 +182,34 @@ def identity_of(data: bytes) -> Identity | None:
     """The entry's user, or None. The entry must be one that `decode` accepts."""
     if not data[0] & _SIGNED:
         return None
-    revision, length = _IDENTITY.unpack_from(data, _HEAD.size)
-    start = _HEAD.size + _IDENTITY.size
+    revision, length = _IDENTITY.unpack_from(data, _HEAD_BYTES)
+    start = _HEAD_BYTES + _IDENTITY.size
     return Identity(data[start : start + length].decode(), revision)
 
 
 def decode(data: bytes) -> tuple[int, Request]:
     """The request ID and the request. Raises ValueError for malformed data."""
     fields = fields_of(data)
-    kind, request_id = _HEAD.unpack_from(data)
-    kind &= ~_SIGNED
+    kind = data[0] & ~_SIGNED
     decoder = _DECODERS.get(kind)
     if decoder is None:
         raise ValueError(f"unknown request kind {kind}")
     try:
-        return request_id, decoder.decode(fields)
+        return request_id_of(data), decoder.decode(fields)
     except msgspec.DecodeError as error:
         raise ValueError(f"malformed request of kind {kind}: {error}") from error
 
 
 def fields_of(data: bytes) -> memoryview:
     """The entry's fields, still encoded. Raises ValueError if the header is truncated."""
-    if len(data) < _HEAD.size:
+    if len(data) < _HEAD_BYTES:
         raise ValueError("entry shorter than its head")
-    return memoryview(data)[_end_of_identity(data) if data[0] & _SIGNED else _HEAD.size :]
+    return memoryview(data)[_end_of_identity(data) if data[0] & _SIGNED else _HEAD_BYTES :]
 
 
 def _end_of_identity(data: bytes) -> int:
     """The offset of the fields. Raises ValueError if the identity is truncated or not UTF-8."""
-    start = _HEAD.size + _IDENTITY.size
+    start = _HEAD_BYTES + _IDENTITY.size
     if len(data) < start:
         raise ValueError("entry shorter than its identity")
     end = start + data[start - 1]

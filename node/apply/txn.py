@@ -290,13 +290,14 @@ def _write_steps(
 ) -> Steps[None]:
     """Phase 3: execute the plan. Each response carries the revision as of its operation."""
     response: Response
-    in_slice = keys_in_slice()
+    in_slice, plain_put = keys_in_slice(), PutResponse(store.current_rev + 1)
     for count, (request, responses) in enumerate(plan, 1):
         hit("apply.in_write")
         if type(request) is PutRequest:
             before = execute_put(writing, store, request)
-            response = PutResponse(writing.revision, before if request.prev_kv else None)
+            response = plain_put
             if before is not None:
+                response = PutResponse(writing.revision, before if request.prev_kv else None)
                 yield Work(bytes_of([before]))
         elif type(request) is DeleteRangeRequest:
             response = yield from delete_steps(writing, store, request, needs_result=needs_result)

@@ -193,10 +193,12 @@ def _write_range(response: RangeResponse) -> bytes:
 def _write_txn(response: TxnResponse) -> bytes:
     """Encode a txn's response without its header, by joining those of its operations."""
     parts = [_SUCCEEDED] if response.succeeded else []
+    previous, encoded = None, b""
     for op in response.responses:
-        kind = type(op)
-        body = _nested_header(nested_revision(op)) + _joiner(kind)(op)
-        parts += _op_tags(kind, len(body)), body
+        if op is not previous:  # The puts of a txn share their response.
+            previous, body = op, _nested_header(nested_revision(op)) + _joiner(type(op))(op)
+            encoded = _op_tags(type(op), len(body)) + body
+        parts.append(encoded)
     return b"".join(parts)
 
 

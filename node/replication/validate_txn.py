@@ -20,8 +20,10 @@ def check_txn(request: TxnRequest, ops_max: int) -> None:
     """Raise a RequestError for too many operations, an invalid field or a key written twice."""
     _check_shape(request, ops_max, depth=1)
     for ops in (request.success, request.failure):
-        # Most branches have a single plain operation, which cannot write a key twice.
-        if len(ops) > 1 or (ops and ops[0].request_txn is not None):
+        writes = [op for op in ops if op.request_range is None]
+        puts = {op.request_put.key for op in writes if op.request_put is not None}
+        # Most branches only put different keys, or have one plain write.
+        if len(puts) < len(writes) and (len(writes) > 1 or writes[0].request_txn is not None):
             _written_keys(ops)
 
 

@@ -12,7 +12,6 @@ from random import Random
 from typing import NamedTuple
 
 from esker.mvcc.backend import KEY
-from esker.mvcc.revision import row_key
 from esker.mvcc.store import Store
 from esker.mvcc.tombstones import Tombstones
 from esker.node.replication.quota import Quota
@@ -123,7 +122,7 @@ def superseded_bytes(store: Store, *, after: int, until: int) -> int:
         rows += 1
         size += ROW_BYTES
         if (before := entry.at(main - 1)) is not None:
-            size += len(store.backend.get(KEY, row_key(*before)) or b"")
+            size += len(store.backend.get(KEY, before) or b"")
         if size >= SAMPLE_BYTES:
             break
     return size * len(changes) // max(1, rows)

@@ -6,7 +6,6 @@ These tests are skipped if pip cannot download packages.
 from __future__ import annotations
 
 import os
-import platform
 import shutil
 import subprocess
 import sys
@@ -83,8 +82,6 @@ def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
         if path.is_file() and "__pycache__" not in path.parts
     }
     modules = (ROOT / "build-backend/compiled-modules.txt").read_text().splitlines()[1:]
-    if platform.machine() == "x86_64":
-        modules.append("mvcc/_row_loops")
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
     expected |= {
         f"esker/{name.removesuffix('.py')}{suffix}" for name in (*modules, "_compiled__mypyc")

@@ -34,10 +34,10 @@ def entry_of(changes: list[Change]) -> KeyIndex:
     return entry
 
 
-def state(changes: list[Change], at: int) -> Revision | None:
-    """The last change with main <= at, unless it is a tombstone."""
+def state(changes: list[Change], at: int) -> bytes | None:
+    """The row of the last change with main <= at, unless it is a tombstone."""
     until = [change for change in changes if change[0].main <= at]
-    return None if not until or until[-1][1] else until[-1][0]
+    return None if not until or until[-1][1] else row_key(*until[-1][0])
 
 
 def kept(changes: list[Change], at: int) -> list[Change]:

@@ -391,8 +391,8 @@ HISTORY = (
         ),
         (
             "mvcc.key_index:KeyIndex.compact",
-            "if not dead or newest.main == revision:",
-            "if not dead:",
+            "if live or main == revision:",
+            "if live:",
         ),
         like="etcd issue 18089",
     ),

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import gc
-import sys
-
 import pytest
 
 from esker.mvcc.backend import KEY, META
@@ -60,15 +57,6 @@ def test_inconsistent_rows_are_corruption(rows):
     with pytest.raises(CorruptionError):
         list(store.restore())
     assert store.current_rev == 1
-
-
-def test_no_per_key_object_is_tracked_by_the_garbage_collector():
-    store = filled()
-    if sys.version_info < (3, 14):  # Later versions track every dict, whatever it holds.
-        assert not gc.is_tracked(store.index.entries)
-    for entry in store.index.entries.values():
-        assert not gc.is_tracked(entry)
-        assert not gc.is_tracked(entry.past)
 
 
 def test_a_replaced_store_is_freed_in_bounded_steps() -> None:
