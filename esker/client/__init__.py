@@ -11,6 +11,7 @@ Each module builds on those below it:
     leases, watch, ranges          what else takes more than one call
     channel, retry, fence          any RPC, with failover, the one retry policy, and a lock's guard
     pool, history                  connections and tokens, by endpoint; noticing a restore
+    shared                         the streams that watches, and lease renewals, share
     connection, codec, tls         gRPC on the wire
     settings, errors
 """

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from copy import copy
 from dataclasses import replace
 from functools import partial
@@ -19,13 +21,18 @@ from esker.client.errors import (
     Unavailable,
     error_of_cancellation,
 )
-from esker.client.history import History
-from esker.client.pool import Link, Pool, exchange, expect
+from esker.client.pool import Link, Pool, timed_out
 from esker.client.retry import Retries, is_read
 from esker.client.settings import Options, Settings, parse_endpoints
 from esker.client.tls import make_context
 from esker.node.api import rpcs, status
-from esker.node.api.messages import RangeRequest, RangeResponse, TxnRequest, WatchResponse
+from esker.node.api.messages import (
+    LeaseKeepAliveRequest,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    WatchResponse,
+)
 from esker.node.api.rpcs import Kind, Rpc
 
 Request = TypeVar("Request")
@@ -93,7 +100,8 @@ class Call(Generic[Request, Response]):
         """Send the first request, and wait until the member has accepted it."""
         self._stream.send(request, end=self._rpc.kind is not Kind.DUPLEX)
         if self._rpc is not rpcs.OBSERVE:  # It says nothing until there is a leader.
-            await expect(self._stream, timeout)
+            if not await self._stream.wait(timeout):
+                raise timed_out(self._stream.connection)
             self._peeked = await self.receive()
 
 
@@ -113,6 +121,7 @@ class Channel:
         if settings.has_tls_files:
             make_context(settings, "h2")  # Report a bad file now, instead of as a failed call.
         self._pool = Pool(settings)
+        self._history = self._pool.histories[self.endpoints]
         self._connect_timeout: float | None = None
 
     async def __aenter__(self) -> Self:
@@ -140,6 +149,7 @@ class Channel:
         view = copy(self)
         view.settings = replace(self.settings, endpoints=[endpoint], retry_timeout=0)
         view.endpoints = parse_endpoints([endpoint])
+        view._history = self._pool.histories[view.endpoints]
         return view
 
     async def call(
@@ -176,30 +186,36 @@ class Channel:
         locks: Sequence[fence.Held] = (),
     ) -> Response:
         """Like `call`, but fenced by `locks`, whichever blocks the caller is in."""
-        data, is_write = self._encode(rpc, request), not is_read(rpc, request)
+        data, needs_leader = self._encode(rpc, request), _needs_leader(rpc, request)
         sent: Rpc[Any, Any] = rpc
         if locks:
             sent, data = rpcs.TXN, self._encode(rpcs.TXN, fence.guard(request, locks))
-        retries = self._retries(is_write=is_write, idempotent=idempotent)
-        needs_leader = _needs_leader(rpc, request)
-        if is_write and needs_leader and starting_watches:
+        started, retries = time.monotonic(), None
+        if starting_watches and needs_leader and not is_read(rpc, request):
             await self._wait_for_watches()
 
-        async def send(link: Link) -> Response:
+        def send(link: Link) -> Awaitable[bytes]:
             fence.check(locks)  # Connecting may have revealed a restore.
-            result = await self._exchange(link, sent, data, needs_leader=needs_leader)
-            response: Response = fence.unwrap(request, locks, result) if locks else result
-            if needs_leader:
-                self._history.note(response, request)
-            return response
+            if isinstance(request, LeaseKeepAliveRequest):
+                return link.renew(request.ID, data, self.settings.timeout)
+            return link.exchange(sent, data, self.settings.timeout, needs_leader=needs_leader)
 
         while True:
             endpoint = self._pool.choose(self.endpoints)
             try:
-                fence.check(locks)
-                return await self._attempt(endpoint, send, needs_leader=needs_leader)
+                if locks:
+                    fence.check(locks)
+                received = await self._attempt(endpoint, send, needs_leader=needs_leader)
+                result = decode(sent.response, received)
+                response: Response = fence.unwrap(request, locks, result) if locks else result
             except Error as error:
+                is_write = not is_read(rpc, request)
+                retries = retries or self._retries(is_write, idempotent, started)
                 await retries.after(endpoint, error)
+            else:
+                if needs_leader:
+                    self._history.note(response, request)
+                return response
 
     async def open(
         self, rpc: Rpc[Request, Response], request: Request | None = None
@@ -238,33 +254,34 @@ class Channel:
         """Do `work` on a link, and tell the pool how that went. What needs a leader first finds out
         whether the history was replaced.
         """
-        link = await self._pool.connect(endpoint, self._connect_timeout)
+        pool = self._pool
+        link = pool.ready(endpoint) or await pool.connect(endpoint, self._connect_timeout)
         try:
-            if needs_leader and (history := self._history) not in link.verified:
-                await history.verify(partial(self._read, link))
-                link.verified.add(history)
+            if needs_leader and self._history not in link.verified:
+                await self._verify(link)
             result = await work(link)
         except Unavailable:
-            self._pool.suspect(link)
+            link.suspect()
             raise
-        if needs_leader:
-            self._pool.record_success(link)
+        if link.suspects and needs_leader:
+            link.record_success()
         return result
 
+    async def _verify(self, link: Link) -> None:
+        """Calls that wait out any outage take turns, so that one check serves them all."""
+        async with link.verifying if self._is_patient else nullcontext():
+            if self._history not in link.verified:
+                await self._history.verify(partial(self._read, link))
+                link.verified.add(self._history)
+
     async def _read(self, link: Link, request: RangeRequest) -> RangeResponse:
+        data, timeout = encode(request), self.settings.timeout
         try:
-            return await self._exchange(link, rpcs.RANGE, encode(request), needs_leader=True)
+            response = await link.exchange(rpcs.RANGE, data, timeout, needs_leader=True)
+            return decode(RangeResponse, response)
         except Error as error:
             error.maybe_applied = False  # The call that this read precedes was not sent.
             raise
-
-    async def _exchange(
-        self, link: Link, rpc: Rpc[Any, Response], data: bytes, *, needs_leader: bool
-    ) -> Response:
-        stream = link.start(rpc, needs_leader=needs_leader)
-        duplex = rpc.kind is Kind.DUPLEX
-        response = await exchange(stream, data, self.settings.timeout, duplex=duplex)
-        return decode(rpc.response, response)
 
     async def _wait_for_watches(self) -> None:
         """Keep a write from overtaking the watches that were created on this loop before it.
@@ -283,8 +300,8 @@ class Channel:
             raise Unavailable("the write was not sent, because an earlier watch has not started")
 
     @property
-    def _history(self) -> History:
-        return self._pool.histories[self.endpoints]
+    def _is_patient(self) -> bool:
+        return self.settings.retry_timeout is None and self._connect_timeout is None
 
     def _hurried(self, seconds: float) -> Self:
         """Return a view that gives each member at most `seconds` to connect, and to respond."""
@@ -292,9 +309,14 @@ class Channel:
         view._connect_timeout = seconds
         return view
 
-    def _retries(self, *, is_write: bool, idempotent: bool = False) -> Retries:
+    def _retries(self, is_write: bool, idempotent: bool = False, started: float = 0) -> Retries:
         return Retries(
-            self._pool, self.settings, self.endpoints, is_write=is_write, idempotent=idempotent
+            self._pool,
+            self.settings,
+            self.endpoints,
+            started or time.monotonic(),
+            is_write=is_write,
+            idempotent=idempotent,
         )
 
     def _encode(self, rpc: Rpc[Any, Any], request: object) -> bytes:
@@ -310,7 +332,7 @@ class Channel:
 
 def _needs_leader(rpc: Rpc[Any, Any], request: object) -> bool:
     # Operators need most of these two services precisely when there is no leader.
-    return not (rpc.service in ("Maintenance", "Cluster") or _is_serializable(request))
+    return not (rpc.name.startswith(("Maintenance/", "Cluster/")) or _is_serializable(request))
 
 
 def _is_serializable(request: object) -> bool:

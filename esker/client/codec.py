@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
+from itertools import starmap
 from operator import attrgetter
 from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
 
 from esker.client.errors import Error, Rejected, ambiguous
-from esker.mvcc.kv import EventType
+from esker.mvcc.kv import EventType, KeyValue
 from esker.node.api import status
-from esker.node.api.fields import Field, FieldKind, fields_of, has_header
+from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.messages import ResponseHeader
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.error_details import RpcErrorInfo, RpcStatus
@@ -31,14 +32,28 @@ def encode(message: object) -> bytes:
         raise Rejected(problem, status.INVALID_ARGUMENT) from error
 
 
+def parse(message_type: type, data: bytes) -> Any:
+    """Return a message of the protobuf library, which is cheaper if only a field or two are needed.
+
+    Raises Error if `data` is not such a message.
+    """
+    try:
+        return protobuf_class(message_type).FromString(data)
+    except DecodeError as error:
+        raise _invalid(error) from error
+
+
 def decode(message_type: type[Message], data: bytes) -> Message:
     """Raises Error if `data` is not such a message."""
-    parse, copy = _decoder(message_type)  # type: ignore[arg-type]
     try:
-        message: Message = copy(parse(data))
-    except (DecodeError, ValueError) as error:
-        raise ambiguous(Error(f"invalid response: {error}")) from error
+        message: Message = _copier(message_type)(parse(message_type, data))  # type: ignore[arg-type]
+    except ValueError as error:
+        raise _invalid(error) from error
     return message
+
+
+def _invalid(cause: Exception) -> Error:
+    return ambiguous(Error(f"invalid response: {cause}"))
 
 
 def decode_details(data: bytes) -> dict[str, str]:
@@ -52,35 +67,55 @@ def decode_details(data: bytes) -> dict[str, str]:
 
 
 @cache
-def _decoder(message_type: type) -> tuple[Convert, Convert]:
-    return protobuf_class(message_type).FromString, _copier(message_type)
-
-
-@cache
 def _copier(message_type: Any) -> Convert:
     """Return a function that copies a message of the protobuf library into a `message_type`."""
-    getters = [_getter(field) for field in fields_of(message_type)]
-    if not has_header(message_type):
-        return lambda parsed: message_type(*[get(parsed) for get in getters])
-    copy_header = _copier(ResponseHeader)
-    return lambda parsed: message_type(
-        *[get(parsed) for get in getters], header=copy_header(parsed.header)
-    )
+    fields = fields_of(message_type)
+    get = _values_of(fields)
+    conversions = [
+        (position, convert)
+        for position, field in enumerate(fields)
+        if (convert := _conversion(field))
+    ]
+    header_at = next((n for n, each in enumerate(fields) if each.kind is FieldKind.HEADER), None)
+    get_header = _values_of(fields_of(ResponseHeader))
+
+    def copy(parsed: Any) -> Any:
+        values = list(get(parsed))
+        for position, convert in conversions:
+            values[position] = convert(values[position], parsed)
+        if header_at is None:
+            return message_type(*values)
+        header = ResponseHeader(*get_header(values[header_at]))
+        values[header_at] = header.revision
+        return message_type(*values, header=header)
+
+    return copy
 
 
-def _getter(field: Field) -> Convert:
-    """Return a function that takes a parsed message, and returns the value of `field`."""
-    if field.kind is FieldKind.HEADER:
-        return attrgetter("header.revision")
-    get, convert = attrgetter(field.name), _converter(field)
+def _values_of(fields: Sequence[Field]) -> Convert:
+    """Return a function that reads these fields of a parsed message, with one call if it can."""
+    names = ["header" if field.kind is FieldKind.HEADER else field.name for field in fields]
+    if len(names) > 1:
+        return attrgetter(*names)
+    return lambda parsed: [getattr(parsed, name) for name in names]
+
+
+def _conversion(field: Field) -> Callable[[Any, Any], Any] | None:
+    """Return a function of a field's value and its message, unless the value is used as it is."""
+    # Slicing a repeated field is much faster than iterating over it.
+    if field.of is KeyValue:  # Without a Python call for each, a list of them takes half as long.
+        get = _values_of(fields_of(KeyValue))
+        if field.repeated:
+            return lambda values, _: list(starmap(KeyValue, map(get, values[:])))
+        return lambda value, parsed: KeyValue(*get(value)) if parsed.HasField(field.name) else None
+    convert = _converter(field)
     if field.repeated:
-        # Slicing a repeated field is much faster than iterating over it.
-        return lambda parsed: list(map(convert, get(parsed)[:])) if convert else get(parsed)[:]
+        return lambda values, _: list(map(convert, values[:])) if convert else values[:]
     if convert is None:
-        return get
+        return None
     if field.kind is FieldKind.MESSAGE:
-        return lambda parsed: convert(get(parsed)) if parsed.HasField(field.name) else None
-    return lambda parsed: convert(get(parsed))
+        return lambda value, parsed: convert(value) if parsed.HasField(field.name) else None
+    return lambda value, _: convert(value)
 
 
 def _converter(field: Field) -> Convert | None:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from operator import attrgetter
 
 from esker.client.errors import Rejected, Restored
-from esker.mvcc.kv import Event, EventType, KeyValue
+from esker.mvcc.kv import EventType, KeyValue
 from esker.node.api.messages import (
     PutRequest,
     RangeRequest,
@@ -30,16 +30,17 @@ class History:
     """What one client has seen of its cluster, in linearizable responses.
 
     - `epoch`: how often the history was found to be replaced. `observers` are called each time.
-    - `_revision`, `_abandoned`: the highest revision of this epoch, and of the one before.
-    - `_newest`: the change with the highest revision. A pair that was read counts as a put.
+    - `revision`, `_abandoned`: the highest revision of this epoch, and of the one before.
+    - `_newest`: the pair with the highest revision. `_is_deleted`: it is that of a delete event.
     - `_key`: a key that the user may read.
     """
 
     def __init__(self) -> None:
         self.epoch = 0
         self.observers: set[Callable[[], object]] = set()
-        self._cluster_id = self._revision = self._abandoned = self._term = 0
-        self._newest: Event | None = None
+        self._cluster_id = self.revision = self._abandoned = self._term = 0
+        self._newest: KeyValue | None = None
+        self._is_deleted = False
         self._key = b"\0"
         self._reason = ""
 
@@ -50,7 +51,7 @@ class History:
 
     def epoch_of(self, revision: int) -> int:
         """Return the epoch in which the caller has probably learned of `revision`."""
-        return self.epoch - 1 if self._revision < revision <= self._abandoned else self.epoch
+        return self.epoch - 1 if self.revision < revision <= self._abandoned else self.epoch
 
     @property
     def problem(self) -> str:
@@ -62,30 +63,36 @@ class History:
     def note(self, response: object, request: object = None) -> None:
         if not isinstance(response, Response) or not response.header.cluster_id:
             return
-        header = response.header
+        header, is_deleted = response.header, False
         if self._cluster_id not in (0, header.cluster_id):
             self._replace(f"its ID was {self._cluster_id:x}, and is {header.cluster_id:x}")
         self._cluster_id = header.cluster_id
-        self._revision = max(self._revision, header.revision)
+        self.revision = max(self.revision, header.revision)
         if isinstance(response, RangeResponse):
             # Other responses can come from a member that has raised its term in isolation.
             self._term = max(self._term, header.raft_term)
-            if response.kvs:
-                self._note_read(Event(EventType.PUT, max(response.kvs, key=_mod_revision)))
+            if not (pairs := response.kvs):
+                return
+            pair = pairs[0] if len(pairs) == 1 else max(pairs, key=_mod_revision)
+            self._key = pair.key
         elif isinstance(response, WatchResponse) and response.events:
-            self._note_read(response.events[-1])
+            kind, pair, _ = response.events[-1]
+            self._key, is_deleted = pair.key, kind is EventType.DELETE
         elif put := _put_in(request, response):
-            pair = KeyValue(put.key, put.value, mod_revision=header.revision)
-            self._note_change(Event(EventType.PUT, pair))
+            pair = KeyValue(put.key, put.value, 0, header.revision)
+        else:
+            return
+        if self._newest is None or pair.mod_revision >= self._newest.mod_revision:
+            self._newest, self._is_deleted = pair, is_deleted
 
     async def verify(self, read: Callable[[RangeRequest], Awaitable[RangeResponse]]) -> None:
         """Find out whether the cluster still has what was seen. Raises what `read` does, except for
         a rejection, which proves nothing: the revision may be compacted, or the key forbidden.
         """
-        epoch, cluster_id, seen, newest = self.epoch, self._cluster_id, self._revision, self._newest
+        epoch, cluster_id, seen, newest = self.epoch, self._cluster_id, self.revision, self._newest
         if not seen:
             return
-        term, reason = self._term, ""
+        term, is_deleted, reason = self._term, self._is_deleted, ""
         with suppress(Rejected):
             now = (await read(RangeRequest(self._key, count_only=True))).header
             if now.cluster_id != cluster_id:
@@ -95,25 +102,17 @@ class History:
             elif now.raft_term < term:
                 reason = f"its term fell from {term} to {now.raft_term}"
             elif newest is not None:
-                revision = newest.kv.mod_revision
-                then = await read(RangeRequest(newest.kv.key, revision=revision))
-                if not _is_result_of(newest, then):
+                revision = newest.mod_revision
+                then = await read(RangeRequest(newest.key, revision=revision))
+                if bool(then.kvs) if is_deleted else not _has(then, newest):
                     reason = f"its revision {revision} is not the one that this client has seen"
         if reason and epoch == self.epoch:  # Otherwise a concurrent call has noticed first.
             self._replace(reason)
 
-    def _note_read(self, change: Event) -> None:
-        self._key = change.kv.key
-        self._note_change(change)
-
-    def _note_change(self, change: Event) -> None:
-        if self._newest is None or change.kv.mod_revision >= self._newest.kv.mod_revision:
-            self._newest = change
-
     def _replace(self, reason: str) -> None:
         self.epoch += 1
-        self._abandoned = self._revision
-        self._cluster_id = self._revision = self._term = 0
+        self._abandoned = self.revision
+        self._cluster_id = self.revision = self._term = 0
         self._newest, self._reason = None, reason
         for observer in list(self.observers):
             observer()
@@ -127,10 +126,10 @@ def _put_in(request: object, response: Response) -> PutRequest | None:
     return request if isinstance(request, PutRequest) else None
 
 
-def _is_result_of(change: Event, found: RangeResponse) -> bool:
-    if not found.kvs or change.type is EventType.DELETE:
-        return not found.kvs and change.type is EventType.DELETE
-    seen, pair = change.kv, found.kvs[0]
+def _has(found: RangeResponse, seen: KeyValue) -> bool:
+    if not found.kvs:
+        return False
+    pair = found.kvs[0]
     # A pair may have been read without its value, and the version of a put is unknown.
     is_alike = seen.value in (b"", pair.value) and seen.version in (0, pair.version)
     return is_alike and seen.mod_revision == pair.mod_revision

@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import Context
 from dataclasses import dataclass, field
 from itertools import count
@@ -14,15 +14,17 @@ from typing import Any
 
 from esker.client.codec import decode, encode
 from esker.client.connection import Connection, Stream
-from esker.client.errors import AuthNotEnabled, Error, Unreachable, ambiguous
+from esker.client.errors import AuthNotEnabled, Error, InvalidToken, Unreachable, ambiguous
 from esker.client.history import History
 from esker.client.settings import Settings
+from esker.client.shared import Renewals, StartAlone, Watcher, Watchers
 from esker.client.tls import describe_failure
 from esker.node.api import rpcs
-from esker.node.api.messages import AuthenticateRequest
-from esker.node.api.rpcs import Rpc
+from esker.node.api.messages import AuthenticateRequest, WatchCreateRequest
+from esker.node.api.rpcs import Kind, Rpc
 
 _NEEDS_LEADER = (b"hasleader", b"true")
+_DUPLEX = Kind.DUPLEX
 _Place = tuple[int, asyncio.AbstractEventLoop]
 """A process ID and a loop."""
 
@@ -31,16 +33,22 @@ _Place = tuple[int, asyncio.AbstractEventLoop]
 class Link:
     """A connection that is ready for calls.
 
+    - `suspects`: the connections on its loop whose last call has failed.
     - `token`: None until the client has logged in, and empty if authentication is disabled. Members
       may sign with different keys, so each has its own.
     - `verified`: the histories that this member was found to continue, since it last failed. Behind
       a proxy, a connection outlasts a restore.
+    - `verifying`: keeps thousands of watches that resume together from all checking that.
     """
 
     connection: Connection
     token: str | None
+    suspects: set[Connection]
     verified: set[History] = field(default_factory=set)
-    _headers: dict[tuple[Rpc[Any, Any], bool, str | None], bytes] = field(default_factory=dict)
+    verifying: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _watchers: dict[bool, Watchers] = field(default_factory=dict)
+    _renewals: Renewals | None = None
+    _headers: dict[tuple[Rpc[Any, Any], bool], bytes] = field(default_factory=dict)
 
     def start(self, rpc: Rpc[Any, Any], *, needs_leader: bool) -> Stream:
         """Start a call. Raises Unreachable.
@@ -50,14 +58,89 @@ class Link:
         """
         if not self.connection.is_usable:
             raise self.connection.unreachable("the connection was closed")
-        key = rpc, needs_leader, self.token
+        if self.token is None and rpc is not rpcs.AUTHENTICATE:
+            raise InvalidToken("the token has expired")  # Another call has just found that out.
+        key = rpc, needs_leader
         if key not in self._headers:
-            self._headers = {old: each for old, each in self._headers.items() if old[2] == key[2]}
             metadata = [(b"token", self.token.encode())] if self.token else []
             if needs_leader:
                 metadata.append(_NEEDS_LEADER)
             self._headers[key] = self.connection.headers(rpc.grpc_path, metadata)
         return self.connection.start(self._headers[key])
+
+    async def exchange(
+        self, rpc: Rpc[Any, Any], request: bytes, timeout: float | None, *, needs_leader: bool
+    ) -> bytes:
+        """Send the only request of a call, and return its only response.
+
+        A duplex call is not half-closed, because etcd's gRPC proxy would cancel it.
+        """
+        stream, is_unary = self.start(rpc, needs_leader=needs_leader), rpc.kind is not _DUPLEX
+        try:
+            stream.send(request, end=is_unary)
+            if not await stream.wait(timeout, for_end=is_unary):
+                raise timed_out(self.connection)
+            response = stream.take()
+        finally:
+            stream.close()
+        if response is None:
+            raise ambiguous(self.connection.unreachable("the call ended without a response"))
+        return response
+
+    async def renew(self, lease_id: int, request: bytes, timeout: float | None) -> bytes:
+        """Like `exchange`, for a LeaseKeepAliveRequest."""
+        if self._renewals is None or not self._renewals.takes(lease_id):
+            if self._renewals is not None:
+                self._renewals.finish()
+            self._renewals = Renewals(self.start(rpcs.LEASE_KEEP_ALIVE, needs_leader=True))
+        with suppress(StartAlone), closing(self._renewals.renew(lease_id, request)) as renewal:
+            if not await renewal.wait(timeout, for_end=True):
+                raise timed_out(self.connection)
+            if (response := renewal.take()) is not None:
+                return response
+        return await self.exchange(rpcs.LEASE_KEEP_ALIVE, request, timeout, needs_leader=True)
+
+    async def watch(
+        self, request: WatchCreateRequest, timeout: float | None, *, is_ahead: bool, alone: bool
+    ) -> Watcher:
+        """Create a watcher, and wait for its first response.
+
+        A member ignores the progress requests of a stream on which a watcher starts at a future
+        revision. So those that may, with `is_ahead`, share a second stream.
+        """
+        watchers = None if alone else self._watchers.get(is_ahead)
+        if watchers is None or watchers.stream.has_ended:
+            watchers = Watchers(self.start(rpcs.WATCH, needs_leader=True))
+            if not alone:
+                self._watchers[is_ahead] = watchers
+        watcher, confirmed = watchers.create(request), watchers.confirmed
+        try:
+            while not await watcher.wait(timeout):
+                if confirmed == watchers.confirmed:  # Otherwise it is working through the queue.
+                    raise timed_out(self.connection)
+                confirmed = watchers.confirmed
+        except BaseException:
+            watcher.close()
+            raise
+        return watcher
+
+    def forget_token(self) -> None:
+        """A stream keeps the token that it was opened with, so new calls need new streams."""
+        self.token, self._renewals = None, None
+        for stale in (self.verified, self._headers, self._watchers):
+            stale.clear()
+
+    def suspect(self) -> None:
+        if not self.connection.closed.done():
+            self.suspects.add(self.connection)
+
+    def record_success(self) -> None:
+        """Move the watches away from the connections that have failed. They have no timeout, and
+        would stay with a sick member until it misses a ping, if it ever does.
+        """
+        while self.suspects:
+            if (suspect := self.suspects.pop()) is not self.connection:
+                suspect.evict()
 
 
 class _Links:
@@ -129,6 +212,8 @@ class Pool:
 
         A client therefore stays with a member for as long as that one works.
         """
+        if not self._failed:
+            return endpoints[0]
         return min(endpoints, key=lambda endpoint: self._failed.get(endpoint, 0))
 
     def record_failure(self, endpoint: str) -> None:
@@ -136,23 +221,15 @@ class Pool:
         if link := self._links.current.get(endpoint):
             link.verified.clear()
 
-    def suspect(self, link: Link) -> None:
-        if not link.connection.closed.done():
-            self._links.suspects.add(link.connection)
-
-    def record_success(self, link: Link) -> None:
-        """Move the watches away from the connections that have failed. They have no timeout, and
-        would stay with a sick member until it misses a ping, if it ever does.
-        """
-        suspects = self._links.suspects
-        while suspects:
-            if (suspect := suspects.pop()) is not link.connection:
-                suspect.evict()
-
     def forget_token(self, endpoint: str) -> None:
         if link := self._links.current.get(endpoint):
-            link.token = None
-            link.verified.clear()
+            link.forget_token()
+
+    def ready(self, endpoint: str) -> Link | None:
+        """Return the link that `connect` would return without waiting."""
+        link = self._links.current.get(endpoint)
+        is_ready = link and link.connection.is_usable and link.token is not None
+        return link if is_ready and not self._is_closed else None
 
     async def connect(self, endpoint: str, timeout: float | None) -> Link:
         """Return a link, after connecting and logging in if necessary. Raises Error.
@@ -163,8 +240,7 @@ class Pool:
         while True:
             if self._is_closed:
                 raise Error("the client is closed")
-            link = links.current.get(endpoint)
-            if link and link.connection.is_usable and link.token is not None:
+            if link := self.ready(endpoint):
                 return link
             preparing = links.preparing.get(endpoint)
             if preparing is None or preparing.done():
@@ -176,7 +252,7 @@ class Pool:
             if not preparing.done():
                 link = links.current.get(endpoint)
                 if not (link and link.connection.is_usable):
-                    raise _timed_out(endpoint)
+                    raise _no_response(endpoint)
             elif not preparing.cancelled() and (error := preparing.result()):
                 raise error
 
@@ -194,8 +270,8 @@ class Pool:
             if link is None or not link.connection.is_usable:
                 connection = await self._dial(endpoint, links, link)
                 # If etcd was restored meanwhile, the old token would make every call time out.
-                link = Link(connection, None if self._settings.user else self._settings.token)
-                links.current[endpoint] = link
+                token = None if self._settings.user else self._settings.token
+                link = links.current[endpoint] = Link(connection, token, links.suspects)
             if link.token is None:
                 link.token = await self._log_in(link)
         except Error as error:
@@ -223,38 +299,20 @@ class Pool:
         rpc, settings = rpcs.AUTHENTICATE, self._settings
         request = encode(AuthenticateRequest(settings.user, settings.password))
         try:
-            stream = link.start(rpc, needs_leader=True)
-            response = await exchange(stream, request, settings.timeout)
+            response = await link.exchange(rpc, request, settings.timeout, needs_leader=True)
         except AuthNotEnabled:
             return ""
         return decode(rpc.response, response).token
 
 
-async def exchange(
-    stream: Stream, request: bytes, timeout: float | None, *, duplex: bool = False
-) -> bytes:
-    """Send the only request of a call, and return its only response.
+def timed_out(connection: Connection) -> Error:
+    """Retire a connection on which a call has timed out, and return the call's error.
 
-    A `duplex` call is not half-closed, because etcd's gRPC proxy would cancel it.
+    The member may be frozen. A new connection finds that out before a request is at stake.
     """
-    try:
-        stream.send(request, end=not duplex)
-        await expect(stream, timeout, for_end=not duplex)
-        response = stream.take()
-    finally:
-        stream.close()
-    if response is None:
-        raise ambiguous(stream.connection.unreachable("the call ended without a response"))
-    return response
+    connection.retire()
+    return ambiguous(_no_response(connection.endpoint))
 
 
-async def expect(stream: Stream, timeout: float | None, *, for_end: bool = False) -> None:
-    """Like `Stream.wait`, but raise Unreachable after `timeout`."""
-    if not await stream.wait(timeout, for_end=for_end):
-        # The member may be frozen. A new connection finds that out before a request is at stake.
-        stream.connection.retire()
-        raise ambiguous(_timed_out(stream.connection.endpoint))
-
-
-def _timed_out(endpoint: str) -> Unreachable:
+def _no_response(endpoint: str) -> Unreachable:
     return Unreachable({endpoint: describe_failure(TimeoutError())})

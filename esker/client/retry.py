@@ -69,13 +69,14 @@ class Retries:
         pool: Pool,
         settings: Settings,
         endpoints: Sequence[str],
+        started: float,
         *,
         is_write: bool,
         idempotent: bool = False,
     ) -> None:
         self._pool, self._settings, self._endpoints = pool, settings, endpoints
         self._is_write, self._idempotent = is_write, idempotent
-        self._started = time.monotonic()
+        self._started = started
         self._pauses = pauses()
         self._errors: dict[str, Error] = {}
         self._unknown: Error | None = None

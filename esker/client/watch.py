@@ -1,6 +1,7 @@
 """A watch that survives its member: it resumes elsewhere, at the first undelivered revision.
 
 A member never splits a revision across responses, so that is enough to rule out gaps and repeats.
+A watch whose reader has fallen behind resumes in the same way.
 """
 
 from __future__ import annotations
@@ -10,18 +11,21 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from math import inf
 from typing import Self
 
 from msgspec.structs import replace
 
-from esker.client.channel import Call, Channel, starting_watches
-from esker.client.errors import Error, Unreachable
+from esker.client.channel import Channel, starting_watches
+from esker.client.codec import decode
+from esker.client.errors import Error, error_of_cancellation
+from esker.client.pool import Link
+from esker.client.retry import Retries
+from esker.client.shared import ALL_WATCHES, StartAlone, Watcher
 from esker.mvcc.kv import Event
 from esker.node.api import rpcs
-from esker.node.api.messages import EmptyMessage, WatchCreateRequest, WatchRequest, WatchResponse
+from esker.node.api.messages import WatchCreateRequest, WatchRequest, WatchResponse
 
-_ALL_WATCHES = -1
-"""The watch ID in the response to a progress request."""
 _STABLE_SECONDS = 1.0
 """If a stream has lasted this long, its failure starts a new round of retries, without a pause."""
 
@@ -38,15 +42,15 @@ class Watch:
     A read that is canceled, as by `asyncio.timeout`, loses no event. Only one task may read.
     """
 
-    _call: Call[WatchRequest, WatchResponse] | None = None
+    _watcher: Watcher | None = None
 
     def __init__(self, channel: Channel, request: WatchCreateRequest) -> None:
         self._channel, self._request = channel.with_options(retry_timeout=None), request
         self._next_revision = request.start_revision
-        self._retries = self._channel._retries(is_write=False)
-        self._endpoint, self._opened_at = "", 0.0
+        self._retries: Retries | None = None
+        self._endpoint, self._opened_at = "", inf
         self._events: deque[Event] = deque()
-        self._wants_progress = self._is_closed = False
+        self._wants_progress = self._is_closed = self._is_alone = False
         self._history = channel._history
         self._epoch = self._history.epoch_of(request.start_revision - 1)
         self._starting: asyncio.Task[WatchResponse | Error | None] | None = None
@@ -56,14 +60,14 @@ class Watch:
             self._starting.add_done_callback(starting_watches.pop)
 
     def __del__(self) -> None:
-        """End the stream of a watch that was dropped, as by a `break`."""
-        if self._call is not None:
+        """End a watch that was dropped, as by a `break`."""
+        if self._watcher is not None:
             with suppress(RuntimeError):  # The loop is closed, and the connection with it.
-                self._loop.call_soon_threadsafe(self._call.close)
+                self._watcher.connection.loop.call_soon_threadsafe(self._watcher.close)
 
     async def __aenter__(self) -> Self:
         try:
-            if self._starting or self._call is None:
+            if self._starting or self._watcher is None:
                 await self._receive()  # The first response confirms the watch.
         except BaseException:
             await self.aclose()
@@ -86,22 +90,25 @@ class Watch:
         revisions, or none if it reports progress.
         """
         while (response := await self._receive()) is not None:
-            is_wanted = self._request.progress_notify or response.watch_id == _ALL_WATCHES
+            is_wanted = self._request.progress_notify or response.watch_id == ALL_WATCHES
             if response.events or (is_wanted and not response.created):
                 yield response
 
     def request_progress(self) -> None:
-        """Ask the member for a response without events, whose revision says how far it is."""
+        """Ask the member for a response without events, whose revision says how far it is.
+
+        The member waits until the client's other watches have caught up too.
+        """
         self._wants_progress = True
-        if self._call is not None:
-            self._call.send(WatchRequest(progress_request=EmptyMessage()))
+        if self._watcher is not None:
+            self._watcher.shared.request_progress(self._watcher)
 
     async def aclose(self) -> None:
         """End the watch, and with it the iteration."""
         self._is_closed = True
         if self._starting is not None:
             self._starting.cancel()
-        self._close_call()
+        self._close_watcher()
 
     async def _start(self) -> WatchResponse | Error | None:
         """An error is returned, because the watch may never be read."""
@@ -131,56 +138,77 @@ class Watch:
         return result or await self._next_response()
 
     async def _next_response(self) -> WatchResponse | None:
-        """Return the next response, from a new stream if need be, or None once closed."""
+        """Return the next response, from a new watcher if need be, or None once closed."""
         while not self._is_closed:
             try:
-                call = self._call or await self._open()
-                response = None if self._is_closed else await call.receive()
-                if response is not None:
-                    self._history.note(response)
-                    self._check_history()
-                    self._advance(response)
-                    return response
-                if not self._is_closed:
-                    raise Unreachable({self._endpoint: "the member ended the stream"})
+                watcher = self._watcher or await self._open()
+                if not (watcher.messages or self._is_closed):
+                    await watcher.wait(None)
+                if self._is_closed or (message := watcher.take()) is None:
+                    self._close_watcher()
+                    continue
+                response = decode(WatchResponse, message)
+                if response.canceled:
+                    raise error_of_cancellation(response)
+                if response.created:
+                    self._on_created()
+                self._history.note(response)
+                self._check_history()
+                self._advance(response)
+                return response
+            except StartAlone:
+                self._is_alone = True
+                self._close_watcher()
             except Error as error:
-                if self._call and time.monotonic() - self._opened_at > _STABLE_SECONDS:
+                if self._retries is None or time.monotonic() - self._opened_at > _STABLE_SECONDS:
                     self._retries = self._channel._retries(is_write=False)
-                self._close_call()
+                self._is_alone = False
+                self._close_watcher()
                 self._check_history()  # After a revision bump, the member only says "compacted".
                 await self._retries.after(self._endpoint, error)
-        self._close_call()
+        self._close_watcher()
         return None
 
-    async def _open(self) -> Call[WatchRequest, WatchResponse]:
+    async def _open(self) -> Watcher:
+        channel, start = self._channel, self._next_revision
         # Without progress, a quiet watch would fall behind the compactions, and could not resume.
-        create = replace(self._request, start_revision=self._next_revision, progress_notify=True)
-        self._loop = asyncio.get_running_loop()
-        self._endpoint = self._channel._pool.choose(self._channel.endpoints)
-        self._call = await self._channel._open(self._endpoint, rpcs.WATCH, WatchRequest(create))
-        self._call._stream.is_resumable = True
-        self._history.note_readable(create.key)
+        create = replace(self._request, start_revision=start, progress_notify=True, fragment=False)
+        channel._encode(rpcs.WATCH, WatchRequest(create))  # Reject it before it fails a stream.
+
+        async def begin(link: Link) -> Watcher:
+            is_ahead, timeout = start > self._history.revision, channel.settings.timeout
+            watcher = await link.watch(create, timeout, is_ahead=is_ahead, alone=self._is_alone)
+            if not watcher.messages:
+                watcher.take()  # This raises the stream's error.
+            return watcher
+
+        self._endpoint = channel._pool.choose(channel.endpoints)
+        self._watcher = await channel._attempt(self._endpoint, begin, needs_leader=True)
+        return self._watcher
+
+    def _on_created(self) -> None:
+        self._history.note_readable(self._request.key)
         self._opened_at = time.monotonic()
         if self._wants_progress:
             self.request_progress()
-        return self._call
 
     def _check_history(self) -> None:
         if not self._next_revision:  # It has no position in the old history.
             self._epoch = self._history.epoch
         self._history.check(self._epoch)
 
-    def _close_call(self) -> None:
-        if self._call is not None:
-            self._call.close()
-            self._call = None
+    def _close_watcher(self) -> None:
+        self._opened_at = inf
+        if self._watcher is not None:
+            self._watcher.close()
+            self._watcher = None
 
     def _advance(self, response: WatchResponse) -> None:
         if response.events:
             self._next_revision = response.events[-1].kv.mod_revision + 1
         elif response.created:
             self._next_revision = self._next_revision or response.revision + 1
-        elif response.watch_id == _ALL_WATCHES:
+        elif response.watch_id == ALL_WATCHES:
             # This proves nothing: etcd 3.4 responds before it has sent all earlier events.
             self._wants_progress = False
         else:

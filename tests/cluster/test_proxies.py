@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
 import pytest
 
+import esker
 from tests.cluster.certificates import Authority
 from tests.cluster.client import Client
 from tests.cluster.conftest import NewCluster
@@ -113,3 +115,9 @@ def test_etcds_grpc_proxy(member: Member) -> None:
     flags = "--endpoints={member} --listen-addr={address}"
     with proxy(member, f"{REFERENCE.etcd} grpc-proxy start {flags}") as url:
         assert ok("lock", "name", "echo", "held", at=url) == "held\n"
+        with esker.connect_blocking(url, timeout=30) as kv, kv.lease(3) as lease:
+            watches = {key: kv.watch(key) for key in "abc"}
+            time.sleep(4)
+            for key, watch in watches.items():
+                kv.put(key, "1", lease=lease)
+                assert next(watch).kv.key == key.encode()

@@ -11,6 +11,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import PingReceived, StreamEnded
+from hpack import Encoder
 
 from esker import client
 from esker.client import Settings, connect
@@ -67,6 +68,37 @@ async def test_an_http_status_follows_grpcs_mapping(status, headers, code, read,
                 await request
             assert (type(raised.value), raised.value.code) == (expected, code)
             assert ("policy" if headers is GRPC_7 else f"HTTP status {status}") in str(raised.value)
+
+
+async def test_a_server_may_keep_compressing_its_headers() -> None:
+    """The second response refers to the table with the same bytes as the fourth."""
+    texts = iter(["one", "one", "two", "two"])
+    encoder = Encoder()
+
+    def react(connection: H2Connection, event: object) -> None:
+        if isinstance(event, StreamEnded):
+            connection.encoder = encoder
+            headers = [(":status", "200"), *GRPC_7[:2], ("grpc-message", next(texts))]
+            connection.send_headers(event.stream_id, headers, True)
+
+    async with serving(react) as endpoint, connect(endpoint) as kv:
+        for text in ("one", "one", "two", "two"):
+            with pytest.raises(client.PermissionDenied, match=text):
+                await kv.get("a")
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [(ErrorCodes.REFUSED_STREAM, client.Unreachable), (ErrorCodes.CANCEL, client.OutcomeUnknown)],
+)
+async def test_only_a_refused_stream_is_known_to_have_had_no_effect(code, expected) -> None:
+    def react(connection: H2Connection, event: object) -> None:
+        if isinstance(event, StreamEnded):
+            connection.reset_stream(event.stream_id, code)
+
+    async with serving(react) as endpoint, connect(endpoint, retry_timeout=0) as kv:
+        with pytest.raises(expected, match="reset the stream"):
+            await kv.put("a", "b")
 
 
 async def test_too_many_pings_is_named_and_doubles_the_interval(

@@ -214,6 +214,13 @@ async def test_messages_larger_than_the_windows(server: StubServer) -> None:
     assert server.requests[0].value == value[: 1 << 20]
 
 
+async def test_headers_larger_than_a_frame() -> None:
+    with closing(StubServer(max_metadata_size=1 << 16)) as server:
+        server.token = "t" * 40_000
+        async with connect(server.endpoint, token=server.token) as kv:
+            assert await kv.get("a") is None
+
+
 async def test_an_unread_stream_is_bounded_and_blocks_no_other(
     kv: Client, server: StubServer
 ) -> None:
