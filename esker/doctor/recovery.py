@@ -12,17 +12,19 @@ reject defragmentation.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from math import inf
 from typing import NamedTuple
 
-from esker.client import BlockingClient, Compacted, Error, rpcs
+from esker.client import BlockingClient, Compacted, Error, OutcomeUnknown, Unavailable, rpcs
 from esker.doctor.locate import locate
 from esker.node.api.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
     CompactionRequest,
+    MemberRequest,
     StatusResponse,
 )
 from esker.reporter import Reporter
@@ -40,6 +42,7 @@ PROBE_KEY = b"eskerctl/space-recover"
 class MemberState(NamedTuple):
     """A member's status. Sizes are in bytes. `quota` is 0 if not reported (etcd before 3.6)."""
 
+    id: int
     endpoint: str
     is_leader: bool
     is_learner: bool
@@ -63,34 +66,49 @@ class Recovery:
 
     `untimed` is `client` with the timeout for slow steps. Everything here raises NotReady and the
     client's errors.
+
+    With `relayed`, an esker member passes the requests on to the others. They defragment without
+    blocking, so those that are down or lagging need not be waited for.
     """
 
-    def __init__(self, client: BlockingClient, untimed: BlockingClient, keep: int) -> None:
-        self._client, self._untimed = client, untimed
+    def __init__(
+        self, client: BlockingClient, untimed: BlockingClient, keep: int, *, relayed: bool = False
+    ) -> None:
+        self._client, self._untimed, self._relayed = client, untimed, relayed
         started = (member for member in client.call(rpcs.MEMBER_LIST).members if member.clientURLs)
         self._members = sorted(started, key=lambda member: member.clientURLs)
         self.before = self._states()
-        self.revision = max(0, max(state.revision for state in self.before) - keep)
+        self.revision = max([0, *(state.revision - keep for state in self.before)])
         voters = [state for state in self.before if not state.is_learner]
         self.order = sorted(voters, key=lambda state: state.is_leader)
 
     def run(self, reporter: Reporter) -> Sequence[MemberState]:
         """Return the members' status afterwards. Raises NoSpace if the cluster is still full."""
         with reporter.waiting("compacting"):
-            if self.revision:
-                with suppress(Compacted):  # An earlier run or auto-compaction got there first.
-                    self._untimed.call(rpcs.COMPACT, CompactionRequest(self.revision, True))
-            self._wait_until_deleted()
+            self.compact(self.revision)
         for state in self.order:
             with reporter.waiting(f"defragmenting {state.endpoint}"):
-                self._untimed.at(state.endpoint).call(rpcs.DEFRAGMENT)
-                self._healthy_states()
-        self._disarm(reporter)
-        self._untimed.put(PROBE_KEY, "writable")
-        self._untimed.delete(PROBE_KEY)
+                self.defragment(state)
+        self.reopen(reporter)
         return self._states()
 
+    def defragment(self, state: MemberState) -> MemberState:
+        """Defragment one member, and return its status afterwards."""
+        if self._relayed:
+            self._untimed.call(rpcs.MEMBER_DEFRAGMENT, MemberRequest(state.id))
+        else:
+            self._untimed.at(state.endpoint).call(rpcs.DEFRAGMENT)
+        return next((each for each in self._healthy_states() if each.id == state.id), state)
+
+    def _relayed_states(self) -> Iterator[MemberState]:
+        client = self._client.with_options(retry_timeout=0)
+        for member in self._members:
+            with suppress(Unavailable, OutcomeUnknown):
+                yield _state(member.name, client.call(rpcs.MEMBER_STATUS, MemberRequest(member.ID)))
+
     def _states(self) -> list[MemberState]:
+        if self._relayed:
+            return list(self._relayed_states())
         try:
             states = [_state(*locate(self._client, member)) for member in self._members]
         except Error as error:
@@ -111,21 +129,24 @@ class Recovery:
             time.sleep(_POLL_SECONDS)
         return self._states()
 
-    def _wait_until_deleted(self) -> None:
-        """Wait until the size in use has stopped falling on every member.
+    def compact(self, revision: int) -> None:
+        """Compact, and wait until the size in use has stopped falling on every member.
 
         Each member deletes compacted rows on its own, and only the one that took the request
         reports completion. Defragmenting earlier would copy the rest and leave the file large.
         """
-        sizes = [state.in_use for state in self._healthy_states()]
+        if revision:
+            with suppress(Compacted):  # An earlier run or auto-compaction got there first.
+                self._untimed.call(rpcs.COMPACT, CompactionRequest(revision, True))
+        sizes: dict[int, int] = {}
         while True:
-            time.sleep(_SETTLE_SECONDS)
-            before, sizes = sizes, [state.in_use for state in self._healthy_states()]
-            if all(now >= then for now, then in zip(sizes, before, strict=True)):
+            before, sizes = sizes, {state.id: state.in_use for state in self._healthy_states()}
+            if all(size >= before.get(member, inf) for member, size in sizes.items()):
                 return
+            time.sleep(_SETTLE_SECONDS)
 
-    def _disarm(self, reporter: Reporter) -> None:
-        """Disarm NOSPACE alarms. CORRUPT alarms stay active, because they need a repair."""
+    def reopen(self, reporter: Reporter) -> None:
+        """Disarm NOSPACE alarms, and write the test key. A CORRUPT alarm needs a repair instead."""
         for alarm in self._untimed.call(rpcs.ALARM).alarms:
             if alarm.alarm == AlarmType.NOSPACE:
                 request = AlarmRequest(AlarmAction.DEACTIVATE, alarm.memberID, alarm.alarm)
@@ -133,10 +154,13 @@ class Recovery:
             else:
                 name = AlarmType(alarm.alarm).name
                 reporter.note(f"The {name} alarm on member {alarm.memberID:x} stays active.")
+        self._untimed.put(PROBE_KEY, "writable")
+        self._untimed.delete(PROBE_KEY)
 
 
 def _state(endpoint: str, status: StatusResponse) -> MemberState:
     return MemberState(
+        status.header.member_id,
         endpoint,
         status.header.member_id == status.leader,
         status.isLearner,

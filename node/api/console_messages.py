@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from esker.node.api.fields import Header, Json
+from esker.node.api.fields import Header, Json, Uint64
 from esker.node.api.messages import ApiMessage, Response
 
 
@@ -23,6 +23,21 @@ class DescribeResponse(ApiMessage):
     """`description` is the result of `esker.objects.describe.describe`."""
 
     description: Json = b""
+
+
+class JobRequest(ApiMessage):
+    """One step of an undo or a space recovery. See `esker.ctl.ui.jobs`."""
+
+    job: str = ""
+    revision: int = 0
+    member: Uint64 = 0
+    key: bytes = b""
+    range_end: bytes = b""
+    previewed: int = 0
+
+
+class JobResponse(ApiMessage):
+    result: Json = b""
 
 
 class TopResponse(Response):

@@ -212,6 +212,10 @@ DESCRIBE = Rpc(
     "Maintenance/Describe", console.DescribeRequest, console.DescribeResponse,
     "/maintenance/describe", USER, idempotent=True,
 )
+JOB = Rpc(
+    "Maintenance/Job", console.JobRequest, console.JobResponse,
+    "/maintenance/job", USER, logged=True,
+)
 TIMES = Rpc(
     "Maintenance/Times", m.EmptyMessage, console.TimesResponse,
     "/maintenance/times", USER, on_learner=True, idempotent=True,

@@ -34,6 +34,7 @@ from esker.node.server.http.pages import Pages
 from esker.node.server.routes import Route, routes_of
 from esker.node.server.server import HttpServer, connections_max
 from esker.node.server.site import Site
+from esker.node.server.sniffer import Sniffer
 from esker.node.services import table
 from esker.node.services.auth import AuthService
 from esker.node.services.claims import Claims
@@ -42,6 +43,7 @@ from esker.node.services.describe import DescribeService
 from esker.node.services.election import ElectionService
 from esker.node.services.gate import Gate
 from esker.node.services.health import health_methods
+from esker.node.services.jobs import JobService
 from esker.node.services.kv import Kv
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
@@ -118,6 +120,7 @@ def new_client_port(parts: Parts) -> ClientPort:
         maintenance=maintenance,
         any_member=MemberMaintenance(consensus, maintenance, parts.other_members),
         describe=DescribeService(),
+        jobs=JobService(lambda user: Sniffer(clients, lambda _: user)),
         times=TimesService(parts.revision_times, revision),
         top=TopService(observer, consensus.member_id, applier.members, parts.other_members),
         auth=AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint),
@@ -152,7 +155,7 @@ def new_client_port(parts: Parts) -> ClientPort:
     origins = OriginPolicy(config.cors, config.host_whitelist, config.advertise_client_urls)
     api = JsonApi(calls, routes_of(counters.methods, JsonCodec(*encoding)), origins)
     grpc = _grpc_rules(config, calls, ProtobufCodec(*encoding))
-    clients = Site(
+    clients: Site = Site(
         connections, parts.scheduler, pages.for_clients, api=api, grpc=grpc, origins=origins
     )
     unlimited = Connections(sys.maxsize, parts.budget, now, lambda: False)

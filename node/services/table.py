@@ -20,6 +20,7 @@ from esker.node.services.auth import AuthService
 from esker.node.services.cluster import ClusterService
 from esker.node.services.describe import DescribeService
 from esker.node.services.election import ElectionService
+from esker.node.services.jobs import JobService
 from esker.node.services.kv import Kv
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
@@ -44,6 +45,7 @@ def bind(
     maintenance: MaintenanceService,
     any_member: MemberMaintenance,
     describe: DescribeService,
+    jobs: JobService,
     times: TimesService,
     top: TopService,
     auth: AuthService,
@@ -84,6 +86,7 @@ def bind(
         Method(rpcs.MEMBER_DEFRAGMENT, any_member.defragment),
         Method(rpcs.SPACE, maintenance.space),
         Method(rpcs.DESCRIBE, describe.describe),
+        Method(rpcs.JOB, jobs.run),
         Method(rpcs.TIMES, times.times),
         Method(rpcs.TOP, top.top),
         Method(rpcs.AUTH_ENABLE, auth.change),

@@ -22,11 +22,12 @@ from esker.client import (
     rpcs,
 )
 from esker.client.probes import read_page, reported_quota
+from esker.ctl.ui import jobs
 from esker.ctl.ui.source import About, Handler, Report, Reports, in_thread
 from esker.doctor.activity import measure
 from esker.doctor.locate import MemberUnreachable, locate
 from esker.node.api import messages as m
-from esker.node.api.console_messages import TopResponse
+from esker.node.api.console_messages import JobRequest, JobResponse, TopResponse
 from esker.snapshots.download import download
 from esker.space_report import etcd_settings
 
@@ -35,7 +36,7 @@ _QUICK: tuple[rpcs.Rpc[Any, Any], ...] = (
     *(rpcs.LEASE_LEASES, rpcs.LEASE_TIME_TO_LIVE, rpcs.USER_GET, rpcs.ROLE_GET, rpcs.MEMBER_LIST),
     *(rpcs.ALARM, rpcs.QUOTA, rpcs.PREFIX_QUOTA, rpcs.MEMBER_STATUS, rpcs.TIMES),
 )
-_SLOW: tuple[rpcs.Rpc[Any, Any], ...] = (rpcs.COMPACT, rpcs.MEMBER_DEFRAGMENT, rpcs.SPACE)
+_SLOW: tuple[rpcs.Rpc[Any, Any], ...] = (rpcs.COMPACT, rpcs.SPACE)
 """With `_QUICK`, all that is passed on as it is. These have no deadline."""
 
 
@@ -62,11 +63,11 @@ class ClusterSource:
         self.handlers: dict[rpcs.Rpc[Any, Any], Handler] = {
             **{rpc: partial(in_thread, client.call, rpc) for rpc in _QUICK},
             **{rpc: partial(in_thread, self._patient.call, rpc) for rpc in _SLOW},
+            rpcs.JOB: partial(in_thread, self._job),
             rpcs.TOP: partial(in_thread, self._top),
         }
         if self.about.kind == "etcd":
             self.handlers[rpcs.MEMBER_STATUS] = partial(in_thread, self._status)
-            self.handlers[rpcs.MEMBER_DEFRAGMENT] = partial(in_thread, self._defragment)
             self.handlers[rpcs.SPACE] = Reports(self._analyze).space
 
     def watch(self, request: m.WatchRequest) -> BlockingCall[m.WatchRequest, m.WatchResponse]:
@@ -82,6 +83,9 @@ class ClusterSource:
     def close(self) -> None:
         pass
 
+    def _job(self, request: JobRequest) -> JobResponse:
+        return JobResponse(jobs.run(self._client, request, is_esker=self.about.kind == "esker"))
+
     def _top(self, _request: m.EmptyMessage) -> TopResponse:
         return TopResponse(report=msgspec.json.encode(measure(self._client)))
 
@@ -92,10 +96,6 @@ class ClusterSource:
                 self._quotas[endpoint] = _quota(self._client, endpoint)
             status.dbSizeQuota = self._quotas[endpoint]
         return status
-
-    def _defragment(self, request: m.MemberRequest) -> m.EmptyMessage:
-        endpoint, _ = self._locate(request.ID)
-        return self._patient.at(endpoint).call(rpcs.DEFRAGMENT)
 
     def _locate(self, member_id: int) -> tuple[str, m.StatusResponse]:
         """Return the endpoint and the status of the member with this ID. Raises as `locate`."""

@@ -78,6 +78,10 @@ export function call(path, body = {}, options = {}) {
   );
 }
 
+// Run a step of an undo or a space recovery (esker/ctl/ui/jobs.py), and return its result.
+export const job = async (name, fields = {}) =>
+  (await call("maintenance/job", { job: name, ...fields }, { seconds: 3600 })).result;
+
 // A member's variables. eskerctl has none, but knows the last compaction of a file.
 export const debugVars = async () =>
   source.kind === "member"

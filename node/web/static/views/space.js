@@ -5,13 +5,13 @@
 import { call } from "../lib/api.js";
 import { fromAddress, textOf, toAddress, toBase64, toBytes } from "../lib/bytes.js";
 import { cluster, observe, observeRecovery, refresh } from "../lib/cluster.js";
-import { confirm, field, run } from "../lib/dialog.js";
+import { confirm, field, run, tell } from "../lib/dialog.js";
 import { h, render } from "../lib/dom.js";
 import { count, duration, percent, size } from "../lib/format.js";
 import { hasHistory, readHistory } from "../lib/history.js";
 import { find } from "../lib/map.js";
 import { PrefixQuotas } from "../lib/quotas.js";
-import { compact, defragment, disarm, recover } from "../lib/recovery.js";
+import { compact, disarm, recover } from "../lib/recovery.js";
 import { bar, details, overview, verdictView, widthOf } from "../lib/report.js";
 import { source } from "../lib/source.js";
 import { addTimes, readTimes } from "../lib/times.js";
@@ -308,7 +308,7 @@ const card = (text, remedy, evidence, act) =>
 // A button that opens a dialog. Refresh even if a step fails: earlier steps changed the sizes.
 function button(text, ask, view) {
   const onclick = async () => {
-    const done = await ask();
+    const done = await Promise.resolve(ask()).catch((error) => tell(error.message, "bad"));
     await refresh();
     if (done) view.load(source.kind === "etcd");
   };
@@ -344,14 +344,14 @@ const askCompact = () =>
     steps: [compact()],
   });
 
-const askDefragment = () =>
+const askDefragment = async () =>
   run({
     title: "Defragment all members?",
     text: source.kind === "etcd"
       ? BLOCKS
       : "Each member copies its data to a new file while it continues to serve clients.",
     action: "Defragment",
-    steps: defragment(),
+    steps: (await recover()).slice(1, -1),
   });
 
 const askDisarm = () =>
@@ -363,14 +363,14 @@ const askDisarm = () =>
     steps: [disarm()],
   });
 
-const askRecover = () =>
+const askRecover = async () =>
   run({
     title: "Make the cluster writable?",
     text: `Clients can no longer read older revisions. All keys keep their current values. ${
       source.kind === "etcd" ? BLOCKS : ""
     }`,
     action: "Start",
-    steps: recover(),
+    steps: await recover(),
   });
 
 // Describe the growth rate. A sample is [seconds ago, bytes].

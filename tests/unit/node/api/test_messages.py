@@ -106,6 +106,9 @@ SpaceRequest: prefix 1 bytes, progress 2 bool, fresh 3 bool
 SpaceResponse: header 1 ResponseHeader, percent 2 uint32, report 3 json
 DescribeRequest: values 1 bytes[], reveal 2 bool
 DescribeResponse: description 1 json
+JobRequest: job 1 string, revision 2 int64, member 3 uint64, key 4 bytes, range_end 5 bytes,
+    previewed 6 int64
+JobResponse: result 1 json
 TimesResponse: header 1 ResponseHeader, times 2 json
 TopResponse: header 1 ResponseHeader, report 2 json
 AuthStatusResponse: header 1 ResponseHeader, enabled 2 bool, authRevision 3 uint64

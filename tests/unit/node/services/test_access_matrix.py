@@ -137,6 +137,7 @@ TABLE = [
     Row(N.TOKEN, "/maintenance/status"),
     Row(N.TOKEN, "/maintenance/member/status"),
     Row(N.TOKEN, "/maintenance/describe"),
+    Row(N.TOKEN, "/maintenance/job"),
     Row(N.TOKEN, "/maintenance/times"),
     Row(N.ROOT, "/maintenance/top"),
     Row(N.TOKEN, "/maintenance/quota"),

@@ -1,0 +1,55 @@
+"""Runs the web console's undo and space recovery, which are eskerctl's, in a child process.
+
+The child is an ordinary client. It connects to a socket in a private directory, where it counts as
+the caller, so permissions, quotas and the limits on clients apply to all that it does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from tempfile import TemporaryDirectory
+
+import msgspec
+
+from esker.node.api.console_messages import JobRequest, JobResponse
+from esker.node.api.errors import InvalidArgument, TooManyRequests
+from esker.node.api.status import HTTP_STATUS, INTERNAL, RequestFailed
+from esker.node.apply.requests import Caller
+from esker.node.runtime.children import run_child
+
+COMMAND = (sys.executable, "-P", "-m", "esker.ctl.ui.jobs")
+JOBS_MAX = 2
+
+
+class JobService:
+    """The handler of Maintenance/Job. `accept(user)` returns the protocol for a connection."""
+
+    def __init__(self, accept: Callable[[str], asyncio.Protocol]) -> None:
+        self._accept = accept
+        self._running = asyncio.Semaphore(JOBS_MAX)
+
+    async def run(self, request: JobRequest, caller: Caller) -> JobResponse:
+        """Raises InvalidArgument, TooManyRequests, or RequestFailed with the job's error."""
+        if not request.job:
+            raise InvalidArgument("name a job")
+        if self._running.locked():
+            raise TooManyRequests
+        accept = partial(self._accept, caller.user if caller else "")
+        listen = asyncio.get_running_loop().create_unix_server
+        try:
+            with TemporaryDirectory(prefix="esker-") as folder:
+                async with self._running:
+                    with closing(await listen(accept, f"{folder}/s")):
+                        command = (*COMMAND, f"unix://{folder}/s")
+                        ended = await run_child(command, stdin=msgspec.msgpack.encode(request))
+        except OSError as error:
+            raise RequestFailed(INTERNAL, f"esker: cannot start the job: {error}") from error
+        if ended.status - 100 in HTTP_STATUS:
+            raise RequestFailed(ended.status - 100, ended.stdout.decode())
+        if ended.status:
+            raise RequestFailed(INTERNAL, f"esker: the job failed: {ended.reason}")
+        return JobResponse(ended.stdout)
