@@ -74,7 +74,7 @@ class BackendInfo(NamedTuple):
 
     - `waiting_batches`: closed batches not yet stored.
     - `rebuilding`: "defrag" or "install" while a new generation is being built, otherwise "".
-    - `readers`: open views plus copies in progress.
+    - `readers`: open views and copies.
     - `path`: the current generation's data file.
     """
 
@@ -274,16 +274,11 @@ class LmdbBackend(Overlay):
         return self._readers.view(owner)
 
     def open_copy(self) -> Copy:
-        """Write the last commit to a compacted, fsynced file. Close the copy when done.
+        """Return the last commit as a file. Close the copy when done.
 
-        Blocks on the disk, so call it in a pool thread. On failure, such as a full disk, removes
-        the partial file and raises BackendFailed, or CorruptionError if the database is damaged.
+        Blocks, so call it in a pool thread. Raises BackendFailed or CorruptionError.
         """
         return self._readers.copy()
-
-    def copy_to(self, fd: int) -> None:
-        """Like `open_copy`, but write to the empty file `fd`, and do not verify it."""
-        self._readers.copy_to(fd)
 
     # New generations
 

@@ -91,14 +91,17 @@ class DatabaseFile:
             return iter(self.meta.items())
         return self._verified(table) if table in self.tables else iter(())
 
-    def check_free_list(self) -> None:
-        """Check what only a writer needs. Read all the tables first."""
+    def check(self, inspect: Callable[[str, Iterator[Row]], None] | None = None) -> None:
+        """Verify every page and row. `inspect` is offered the rows of each table."""
+        for table in self.tables:
+            if inspect is not None:
+                rows = self.rows(table)
+                inspect(table, rows)
+                deque(rows, maxlen=0)
+            elif table != META:
+                deque(self._verified_batches(table), maxlen=0)
         self._pages.check_free_list()
-
-    def check(self, table: str) -> None:
-        """Verify a table, instead of reading it with `rows`."""
-        if table != META:
-            deque(self._verified_batches(table), maxlen=0)
+        decode_index(self.meta.get(CONSISTENT_INDEX))
 
     def _verified(self, table: str) -> Iterator[Row]:
         for batch in self._verified_batches(table):
@@ -115,32 +118,21 @@ class DatabaseFile:
 
 
 @contextmanager
-def read_file(path: str) -> Iterator[DatabaseFile]:
+def read_file(path: str, head: bytes = b"") -> Iterator[DatabaseFile]:
     """Open a database file. Raises NewerFormat, OSError, or a CorruptionError that names the file,
-    also for damage found in the `with` block.
+    also for damage found in the `with` block. See `PageFile` for `head`.
     """
     with open(path, "rb", buffering=0) as file:
         try:
-            yield DatabaseFile(PageFile(file.fileno()), path)
+            yield DatabaseFile(PageFile(file.fileno(), head), path)
         except CorruptionError as error:
             raise failure_of(error, path) from None
 
 
 def verify(path: str, inspect: Callable[[str, Iterator[Row]], None] | None = None) -> DatabaseFile:
-    """Check every page and row of a file, and return it closed. Raises what `read_file` raises.
-
-    `inspect` is offered the rows of each table.
-    """
+    """`check` a file, and return it closed. Raises what `read_file` raises."""
     with read_file(path) as file:
-        for table in file.tables:
-            if inspect is None:
-                file.check(table)
-            else:
-                rows = file.rows(table)
-                inspect(table, rows)
-                deque(rows, maxlen=0)
-        file.check_free_list()
-        decode_index(file.meta.get(CONSISTENT_INDEX))
+        file.check(inspect)
         return file
 
 

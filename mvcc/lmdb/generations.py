@@ -49,8 +49,6 @@ _NUMBER = re.compile(r"\d{8}", re.ASCII)
 _META_PAGES = 2
 _READERS_MAX = 126
 _CHUNK_BYTES_MIN, _CHUNK_BYTES_MAX = 128 << 10, 8 << 20
-_SNAPSHOT_CHUNK_BYTES = 4 << 20
-"""Larger than a defragmentation's chunks, because a client or a peer is waiting."""
 _COPY_BYTES_PER_SECOND = 50 << 20
 """A copy that falls below this rate uses larger chunks. New rows stay in memory until it finishes,
 so it must not take minutes on a disk with slow fsyncs.
@@ -90,19 +88,12 @@ def free_bytes(path: str) -> int:
 
 
 def copy_compact(env: lmdb.Environment, directory: str) -> None:
-    """Write a compacted copy of the last commit to `directory`/data.mdb."""
-    path = os.path.join(directory, DATA)
-    with _with_filename(path), open(path, "xb") as file:
-        os.fchmod(file.fileno(), 0o600)
-        write_compact(env, file.fileno(), _CHUNK_BYTES_MIN)
-
-
-def write_compact(env: lmdb.Environment, fd: int, chunk_bytes: int = _SNAPSHOT_CHUNK_BYTES) -> None:
-    """Write and fsync a compacted copy of the last commit to the empty file `fd`.
+    """Write and fsync a compacted copy of the last commit to `directory`/data.mdb.
 
     LMDB would write megabytes at a time, and every WAL fsync would queue behind them. So it writes
     into a pipe, and this thread fsyncs each small chunk before reading the next.
     """
+    path = os.path.join(directory, DATA)
     read_end, write_end = os.pipe()
 
     def fill_pipe() -> None:
@@ -112,9 +103,10 @@ def write_compact(env: lmdb.Environment, fd: int, chunk_bytes: int = _SNAPSHOT_C
     # On a disk error the pipe is closed first, which unblocks the other thread.
     with ThreadPoolExecutor(1, "copy") as thread, open(read_end, "rb") as pipe:
         copying = thread.submit(fill_pipe)
-        with open(fd, "wb", closefd=False) as file:
+        with _with_filename(path), open(path, "xb") as file:
+            os.fchmod(file.fileno(), 0o600)
             started, behind = time.monotonic(), 0
-            while chunk := pipe.read(min(max(behind, chunk_bytes), _CHUNK_BYTES_MAX)):
+            while chunk := pipe.read(min(max(behind, _CHUNK_BYTES_MIN), _CHUNK_BYTES_MAX)):
                 file.write(chunk)
                 file.flush()
                 os.fsync(file.fileno())
@@ -152,7 +144,7 @@ class Generation:
                 max_dbs=TABLES_MAX,
                 **ENGINE,
             )
-            self._page_bytes = int(self.env.stat()["psize"])
+            self.page_bytes = int(self.env.stat()["psize"])
             self.tables = Tables(self.env, tables)
             # After a crash, the last commit may exist only in the page cache.
             self.env.sync(True)
@@ -184,7 +176,7 @@ class Generation:
             stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
         )
         last_page = int(self.env.info()["last_pgno"])
-        return BackendSize((last_page + 1) * self._page_bytes, pages * self._page_bytes)
+        return BackendSize((last_page + 1) * self.page_bytes, pages * self.page_bytes)
 
     def acquire(self) -> bool:
         """Add a reader. Return False if the generation is retired."""

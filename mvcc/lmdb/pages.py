@@ -11,7 +11,7 @@ that esker uses:
                   key | value, or the number of its first overflow page
     overflow      header | a value, continued on the following pages
 
-Nothing may write to the file meanwhile.
+Nothing may write to the file meanwhile, unless the reader is given the `head` of a `view.Copy`.
 """
 
 from __future__ import annotations
@@ -75,18 +75,20 @@ class _Meta(NamedTuple):
 
 
 class PageFile:
-    """The last commit in the open file `fd`. Everything raises CorruptionError or OSError.
+    """The last commit in the open file `fd`, or the one whose meta pages are `head`. Everything
+    raises CorruptionError or OSError.
 
     - `tables`: each table's tree, by name.
+    - `size`: the bytes of all pages, used or free.
     - `_used`: one byte per page, set once something has referred to the page.
     """
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, head: bytes = b"") -> None:
         self._fd = fd
         self._buffer, self._buffer_start = b"", 0
-        self._meta = meta = _newest_meta(fd)
+        self._meta = meta = _newest_meta(fd, head)
         self._page_bytes = meta.free_list.page_bytes
-        size = meta.pages * self._page_bytes
+        self.size = size = meta.pages * self._page_bytes
         # LMDB never writes a page that one transaction both allocates and frees, so an intact file
         # may lack some free pages at its end.
         if size > os.fstat(fd).st_size + _UNWRITTEN_BYTES_MAX:
@@ -220,10 +222,10 @@ class PageFile:
 
     def _read(self, offset: int, size: int) -> bytes:
         if size > _READ_BYTES:
-            return _read_at(self._fd, offset, size, size)
+            return read_at(self._fd, offset, size, size)
         start = offset - self._buffer_start
         if start < 0 or start + size > len(self._buffer):
-            self._buffer = _read_at(self._fd, offset, size, _READ_BYTES)
+            self._buffer = read_at(self._fd, offset, size, _READ_BYTES)
             self._buffer_start, start = offset, 0
         return self._buffer[start : start + size]
 
@@ -240,9 +242,9 @@ def committed_bytes(fd: int) -> int:
     return size
 
 
-def _newest_meta(fd: int) -> _Meta:
-    first = _read_meta(fd, 0, 0)
-    second = _read_meta(fd, 1, first.free_list.page_bytes)
+def _newest_meta(fd: int, head: bytes = b"") -> _Meta:
+    first = _read_meta(fd, head, 0, 0)
+    second = _read_meta(fd, head, 1, first.free_list.page_bytes)
     # Commits alternate between the two. A wrong ID would silently select the older one.
     even, odd = first.transaction, second.transaction
     if even % 2 or (abs(even - odd) != 1 and (even, odd) != (0, 0)):
@@ -252,8 +254,9 @@ def _newest_meta(fd: int) -> _Meta:
     return second if odd > even else first
 
 
-def _read_meta(fd: int, page: int, offset: int) -> _Meta:
-    fields = _META_PAGE.unpack(_read_at(fd, offset, _META_PAGE.size, _META_PAGE.size))
+def _read_meta(fd: int, head: bytes, page: int, offset: int) -> _Meta:
+    size = _META_PAGE.size
+    fields = _META_PAGE.unpack(head[offset : offset + size] or read_at(fd, offset, size, size))
     free_list, directory = [_Tree(*_TREE.unpack(record)) for record in fields[4:6]]
     last_page, transaction = fields[6:]
     if fields[:4] != (page, _META, _MAGIC, _VERSION) or free_list.page_bytes not in _PAGE_SIZES:
@@ -262,7 +265,8 @@ def _read_meta(fd: int, page: int, offset: int) -> _Meta:
     return _Meta(transaction, free_list, directory, last_page + 1)
 
 
-def _read_at(fd: int, offset: int, needed: int, wanted: int) -> bytes:
+def read_at(fd: int, offset: int, needed: int, wanted: int) -> bytes:
+    """Read from `needed` to `wanted` bytes."""
     try:
         data = os.pread(fd, wanted, offset)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Long reads in other threads: views of the last commit, and copies of it to a file.
+"""Long reads in other threads: views of the last commit, as rows or as a file.
 
 While either is open, LMDB cannot reuse freed pages and the file grows, so views that stay open too
 long are cancelled.
@@ -6,17 +6,17 @@ long are cancelled.
 
 from __future__ import annotations
 
-import itertools
 import os
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import lmdb
 
 from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
-from esker.mvcc.lmdb.files import verify
-from esker.mvcc.lmdb.generations import Generation, Generations, write_compact
+from esker.mvcc.lmdb.files import DatabaseFile
+from esker.mvcc.lmdb.generations import Generation, Generations
+from esker.mvcc.lmdb.pages import PageFile, read_at
 from esker.mvcc.lmdb.rows import Failed, read_rows
 from esker.mvcc.lmdb.writer import Retired, Writer
 from esker.mvcc.overlay import Row
@@ -96,40 +96,57 @@ class View:
 
 
 class Copy:
-    """A compacted, fsynced and verified copy of one commit in `path`, which `close` removes.
+    """The database file as of one commit, which stays readable until `close`.
 
-    `index`, `term` and the rows in `meta` come from the file, and may be ahead of the last commit
-    reported to the loop.
+    It is read in place. An open transaction keeps LMDB from reusing that commit's pages, so only
+    the meta pages (`head`) and the free pages change meanwhile. Every method blocks, and reports
+    damage to the backend before it raises CorruptionError.
+
+    `index`, `term` and the rows in `meta` may be ahead of the last commit reported to the loop.
     """
 
-    def __init__(self, generation: Generation, path: str) -> None:
-        """Write the copy, removing it on failure. Takes seconds per gigabyte; use a pool thread."""
-        self.path = path
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
-        try:
-            try:
-                write_compact(generation.env, fd)
-                self.size = os.fstat(fd).st_size
-            finally:
-                os.close(fd)
-            try:
-                file = verify(path)
-            except CorruptionError as error:
-                raise CorruptionError(f"in a copy of it, {error.reason}") from None
-            self.meta = file.meta
+    def __init__(
+        self, generation: Generation, closed: Callable[[Copy], None], failed: Failed
+    ) -> None:
+        """The caller must have acquired `generation`. `closed` is called once, in any thread."""
+        self.generation, self.path = generation, generation.path
+        self._failed = failed
+        self._position = 0
+        with ExitStack() as stack, self._reporting():
+            stack.callback(closed, self)
+            stack.callback(generation.env.begin().abort)
+            self._fd = os.open(self.path, os.O_RDONLY)
+            stack.callback(os.close, self._fd)
+            with generation.env.begin(write=True):  # No commit is half way through a meta page.
+                self.head = read_at(self._fd, 0, 0, 2 * generation.page_bytes)
+            pages = PageFile(self._fd, self.head)
+            file = DatabaseFile(pages, self.path)
+            self.size, self.meta = pages.size, file.meta
             self.index, self.term = file.applied
-        except BaseException:
-            os.unlink(path)
-            raise
+            self.close = stack.pop_all().close
 
-    @property
-    def closed(self) -> bool:
-        return not os.path.lexists(self.path)
+    def read(self, limit: int) -> bytes:
+        """Return the file's next 1 to `limit` bytes, or b"" at its end."""
+        start, size = self._position, min(limit, self.size - self._position)
+        with self._reporting():
+            # The file may lack some free pages at its end.
+            data = (
+                self.head[start : start + size] or read_at(self._fd, start, 0, size) or bytes(size)
+            )
+        self._position += len(data)
+        return data
 
-    def close(self) -> None:
-        """Remove the file. Idempotent."""
-        if not self.closed:
-            os.unlink(self.path)
+    def verify(self) -> None:
+        """Check every page and row."""
+        with self._reporting():
+            DatabaseFile(PageFile(self._fd, self.head), self.path).check()
+
+    @contextmanager
+    def _reporting(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, lmdb.Error, CorruptionError) as error:
+            raise self._failed(error, self.generation) from error
 
 
 class Readers:
@@ -153,40 +170,22 @@ class Readers:
         self._clock = clock
         self._hit = hit
         self._views: set[View] = set()
-        self._copies: set[int] = set()
-        self._copy_numbers = itertools.count()
+        self._copies: set[Copy] = set()
         self._ended = False
 
     def view(self, owner: str) -> View:
         if len(self._views) >= VIEWS_MAX:
             raise BackendFailed(self._generations.path, f"{VIEWS_MAX} read views are open")
-        view = View(self._acquire(), owner, self._clock(), self._view_closed, self._failed)
+        view = View(self._acquire(), owner, self._clock(), self._reader_closed, self._failed)
         self._views.add(view)
         return view
 
     def copy(self) -> Copy:
-        with self._copying() as (generation, number):
-            return Copy(generation, self._generations.temporary(f"copy-{number}"))
-
-    def copy_to(self, fd: int) -> None:
-        with self._copying() as (generation, _):
-            write_compact(generation.env, fd)
-
-    @contextmanager
-    def _copying(self) -> Iterator[tuple[Generation, int]]:
-        """Yield the generation to copy, and a unique number."""
-        generation = self._acquire()
-        number = next(self._copy_numbers)
-        self._copies.add(number)
-        try:
-            self._hit("snapshot.before_copy")
-            yield generation, number
-            self._hit("snapshot.after_copy")
-        except (OSError, lmdb.Error, CorruptionError) as error:
-            raise self._failed(error, generation) from error
-        finally:
-            self._copies.remove(number)
-            self.release(generation)
+        self._hit("snapshot.before_copy")
+        copy = Copy(self._acquire(), self._reader_closed, self._failed)
+        self._copies.add(copy)
+        self._hit("snapshot.after_copy")
+        return copy
 
     def cancel_overdue(self) -> None:
         now = self._clock()
@@ -195,7 +194,7 @@ class Readers:
                 view.cancel(now - view.started)
 
     def __len__(self) -> int:
-        """Return the number of open views plus copies in progress."""
+        """Return the number of open views and copies."""
         return len(self._views) + len(self._copies)
 
     def release(self, generation: Generation) -> None:
@@ -208,14 +207,15 @@ class Readers:
             self._writer.submit(Retired(generation))
 
     def close(self) -> None:
-        """Close all views. Copies in progress continue; the last one closes its generation."""
+        """Close all views. Copies stay open; the last one closes its generation."""
         self._ended = True
         for view in list(self._views):
             view.close()
 
-    def _view_closed(self, view: View) -> None:
-        self._views.discard(view)
-        self.release(view.generation)
+    def _reader_closed(self, reader: View | Copy) -> None:
+        self._views.discard(reader)
+        self._copies.discard(reader)
+        self.release(reader.generation)
 
     def _acquire(self) -> Generation:
         """Acquire the newest generation, retrying if the writer retires it concurrently."""

@@ -1,15 +1,11 @@
 """Prepares the snapshots that clients download, which are in etcd's format.
 
-    database ──► LMDB copy ──► bbolt file ──► client
-          a thread      a child process
-
-The conversion is pure Python and takes seconds per gigabyte, so in a thread it would compete with
-the event loop for the GIL. It cannot be streamed, because a bbolt file begins with its own size.
-
-Both files are in the data directory but have no name, so not even a crash leaves them behind.
+A child process converts the database, because a thread would compete with the event loop for the
+GIL for seconds per gigabyte. It cannot be streamed, because a bbolt file begins with its own size.
+The file is in the data directory but has no name, so not even a crash leaves it behind.
 
 What delays writes is the disk, not the CPU: a WAL fsync waits for whatever the file system has
-queued. So both files are synced, and later freed, in small steps.
+queued. So the file is synced, and later freed, in small steps.
 """
 
 from __future__ import annotations
@@ -22,11 +18,12 @@ import shutil
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import BinaryIO
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
+from typing import BinaryIO, TypeVar
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.mvcc.lmdb.view import Copy
 from esker.node.api.errors import CopyFailed, TooManyRequests
 from esker.node.maintenance import converter
 from esker.node.runtime.callbacks import wait_for_callback
@@ -39,7 +36,9 @@ SNAPSHOTS_MAX = 4
 """Maximum snapshots that are queued, being prepared or being downloaded."""
 RESERVE_BYTES = 128 << 20
 """Disk space that a snapshot must leave free. The member stops if it cannot extend its WAL."""
-FREE_BYTES = 1 << 20
+FREE_BYTES = 8 << 20
+
+T = TypeVar("T")
 
 _CONVERTER = (sys.executable, "-P", "-m", converter.__name__)
 
@@ -77,11 +76,14 @@ class Snapshots:
             self._count -= 1
 
     async def _prepare(self, file: BinaryIO) -> None:
-        async with self._preparing, self._temporary_file() as copy:
+        async with self._preparing:
             await wait_for_callback(self._backend.force_commit)
             self._check_space()
-            await _in_thread(lambda: self._backend.copy_to(copy.fileno()))
-            await self._convert(copy, file)
+            with ExitStack() as stack:
+                copy = await _in_thread(
+                    lambda: stack.enter_context(closing(self._backend.open_copy()))
+                )
+                await self._convert(copy, file)
         file.seek(0)
 
     def _directory(self) -> str:
@@ -97,7 +99,7 @@ class Snapshots:
             await _in_thread(lambda: _free(file))
 
     def _check_space(self) -> None:
-        needed = 2 * self._backend.size().in_use + RESERVE_BYTES
+        needed = self._backend.size().in_use + RESERVE_BYTES
         free = shutil.disk_usage(self._directory()).free
         if free < needed:
             raise OSError(
@@ -106,12 +108,11 @@ class Snapshots:
                 f" which has {human_bytes(free)}",
             )
 
-    async def _convert(self, copy: BinaryIO, file: BinaryIO) -> None:
-        descriptors = copy.fileno(), file.fileno()
-        command = *_CONVERTER, *map(str, (os.getpid(), *descriptors))
-        ended = await run_child(command, pass_fds=descriptors)
+    async def _convert(self, copy: Copy, file: BinaryIO) -> None:
+        command = *_CONVERTER, str(os.getpid()), copy.path, str(file.fileno())
+        ended = await run_child(command, stdin=copy.head, pass_fds=[file.fileno()])
         if ended.status == converter.DAMAGED:
-            raise self._backend.damaged(f"in a copy of it, {ended.reason}")
+            raise self._backend.damaged(ended.reason)
         if ended.status:
             raise OSError(f"cannot convert the snapshot: {ended.reason}")
 
@@ -124,13 +125,13 @@ def _free(file: BinaryIO) -> None:
             os.fsync(file.fileno())
 
 
-async def _in_thread(work: Callable[[], None]) -> None:
+async def _in_thread(work: Callable[[], T]) -> T:
     """Run `work` in a thread, and delay a cancellation until it ends. Otherwise the caller would
-    close a descriptor that the thread still writes to, and that another file may then reuse.
+    clean up while the thread is still opening or using a file.
     """
     future = asyncio.get_running_loop().run_in_executor(None, work)
     try:
-        await asyncio.shield(future)
+        return await asyncio.shield(future)
     except asyncio.CancelledError:
         while not future.done():
             with suppress(asyncio.CancelledError):

@@ -30,7 +30,7 @@ from esker.node.runtime.interpreter import settle
 from esker.node.storage.adoption import Adoption, EtcdFiles
 from esker.node.storage.damage import salvage_advice
 from esker.node.storage.file_guard import fingerprint, guard_files
-from esker.node.storage.peer_snapshot import copy_state
+from esker.node.storage.peer_snapshot import StateCopy
 from esker.raft.core.types import Snapshot
 from esker.raft.net.discovery import Discovery
 from esker.raft.net.handshake import PeerIdentity
@@ -108,7 +108,7 @@ class Seams(NamedTuple):
     wal_thread: NewWalThread = WalThread
     transport: NewTransport = TcpTransport
     discovery: Callable[[Sockets], PeerPorts] = Discovery
-    copy_state: Callable[[LmdbBackend], SnapshotSource] = copy_state
+    copy_state: Callable[[LmdbBackend], SnapshotSource] = StateCopy
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
     read_spec: ReadSpec = read_spec
     adoption: Callable[[NodeConfig, Disk, Hit], EtcdFiles] = Adoption

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
 import msgspec
 
-from esker.mvcc.errors import BackendFailed, CorruptionError
+from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.mvcc.lmdb.view import Copy
 from esker.node.apply.schema import CONF_STATE
 from esker.raft.core.types import ConfState, Snapshot
 
 
 class StateCopy:
-    """A copy of the database as of one commit. Implements `raft.net.transport.SnapshotSource`.
+    """The database as of one commit. Implements `raft.net.transport.SnapshotSource`.
 
-    All methods block, so call them in a worker thread. `close` deletes the file.
+    All methods block, so call them in a worker thread. The backend itself reports damage.
     """
 
-    def __init__(self, copy: Copy) -> None:
-        self._copy = copy
-        self._file = open(copy.path, "rb")  # noqa: SIM115 - closed by close()
+    def __init__(self, backend: LmdbBackend) -> None:
+        with _as_os_error():
+            self._copy = copy = backend.open_copy()
         self.size = copy.size
         # This may be newer than the configuration that the driver had when it requested the copy.
         row = copy.meta.get(CONF_STATE)
@@ -27,19 +29,20 @@ class StateCopy:
         self.snapshot = Snapshot(copy.index, copy.term, conf_state)
 
     def read(self, limit: int) -> bytes:
-        """Read up to `limit` bytes. Return b"" at the end of the file."""
-        return self._file.read(limit)
+        with _as_os_error():
+            return self._copy.read(limit)
+
+    def rejected(self) -> None:
+        with suppress(MvccError):
+            self._copy.verify()
 
     def close(self) -> None:
-        self._file.close()
         self._copy.close()
 
 
-def copy_state(backend: LmdbBackend) -> StateCopy:
-    """Copy the database, which takes seconds per gigabyte. Raises OSError if the disk is full, in
-    which case the peer has to wait.
-    """
+@contextmanager
+def _as_os_error() -> Iterator[None]:
     try:
-        return StateCopy(backend.open_copy())
-    except (BackendFailed, CorruptionError) as error:  # The backend itself reports damage.
+        yield
+    except MvccError as error:
         raise OSError(str(error)) from error

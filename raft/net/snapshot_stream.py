@@ -25,6 +25,10 @@ from esker.raft.net.framing import HEAD_BYTES, FrameError, FrameType, pack_frame
 from esker.raft.net.transport import MessageReceiver, SnapshotSink, SnapshotSource
 
 CHUNK_BYTES = 256 * 1024
+READ_BYTES = 8 * CHUNK_BYTES
+"""What the sender reads at a time. Each read waits for an iteration of its loop, which takes many
+milliseconds on a busy leader.
+"""
 READER_BYTES = 4 * CHUNK_BYTES
 """The receiver's read buffer limit."""
 IDLE_SECONDS = 30.0
@@ -61,11 +65,11 @@ async def _read_frame(
         return kind, await reader.readexactly(length)
 
 
-async def _write_frame(writer: asyncio.StreamWriter, kind: FrameType, body: bytes) -> None:
+async def _write_frame(writer: asyncio.StreamWriter, kind: FrameType, *bodies: bytes) -> None:
     if writer.transport.is_closing():
         # uvloop would raise a RuntimeError that looks like a bug, and asyncio would do nothing.
         raise ConnectionResetError("the connection is closed")
-    writer.write(pack_frame(kind, body))
+    writer.writelines([pack_frame(kind, body) for body in bodies])
     async with asyncio.timeout(IDLE_SECONDS):
         await writer.drain()
 
@@ -81,16 +85,16 @@ async def stream_snapshot(
     reader, writer = as_streams(transport)
     digest = hashlib.sha256()
 
-    def read() -> bytes:
-        chunk = source.read(CHUNK_BYTES)
-        digest.update(chunk)
-        return chunk
+    def read() -> list[bytes]:
+        data = source.read(READ_BYTES)
+        digest.update(data)
+        return [data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES)]
 
     try:
         header = _SIZE.pack(source.size) + encode_message(message)
         await _write_frame(writer, FrameType.SNAPSHOT_HEADER, header)
-        while chunk := await asyncio.to_thread(read):
-            await _write_frame(writer, FrameType.SNAPSHOT_CHUNK, chunk)
+        while chunks := await asyncio.to_thread(read):
+            await _write_frame(writer, FrameType.SNAPSHOT_CHUNK, *chunks)
         await _write_frame(writer, FrameType.SNAPSHOT_END, digest.digest())
         kind, body = await _read_frame(reader, _HEADER_BYTES_MAX, RESULT_SECONDS)
         if kind != FrameType.SNAPSHOT_RESULT or not body:

@@ -250,6 +250,8 @@ class TcpTransport:
         except (OSError, EOFError, HandshakeRejected, FrameError, SnapshotRejected) as error:
             why = str(error) or type(error).__name__
             log.warning("snapshot to member %x failed: %s", member, why)
+            if isinstance(error, SnapshotRejected):
+                await asyncio.to_thread(source.rejected)
         finally:
             await asyncio.to_thread(source.close)
         if ok:

@@ -50,6 +50,9 @@ class SnapshotSource(Protocol):
     def read(self, limit: int) -> bytes:
         """The next 1 to `limit` bytes, or b"" at the end. Blocks."""
 
+    def rejected(self) -> None:
+        """The receiver has rejected the copy, so look for damage at its source. Blocks."""
+
     def close(self) -> None:
         """Release the copy. Call this exactly once. Blocks."""
 

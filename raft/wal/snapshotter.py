@@ -29,6 +29,8 @@ from esker.raft.core.errors import RaftError
 from esker.raft.core.types import Snapshot
 from esker.raft.wal.disk import Disk, DiskFile
 
+SYNC_BYTES = 8 << 20
+"""One fsync of the whole file would stall every WAL on the same disk."""
 PIECE_BYTES = 256 << 10
 """How much `intact` reads at a time; the same as a sender's chunk."""
 
@@ -186,6 +188,8 @@ class SnapshotWriter:
         file = self._open_file()
         try:
             file.write_at(self.received, chunk)
+            if self.received % SYNC_BYTES + len(chunk) >= SYNC_BYTES:
+                file.sync_data()
         except OSError:
             self.abort()
             raise

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from esker.mvcc.backend import KEY, ReadSnapshot
 from esker.mvcc.lmdb.backend import BatchLimits
 from tests.examples import examples
-from tests.unit.mvcc.backends import END, LEASE, LmdbRig, MemoryRig, Rig, quick_folder
+from tests.unit.mvcc.backends import END, LEASE, LmdbRig, MemoryRig, Rig, quick_folder, save
 
 Tables = dict[str, dict[bytes, bytes]]
 
@@ -181,12 +181,12 @@ class LmdbMachine(BackendMachine):
     def install(self) -> None:
         """Install an older state of the same member. The later entries are applied again."""
         self.rig.flush()
-        received = self.rig.backend.open_copy()
+        received = save(self.rig.backend.open_copy(), self.rig.path / "received.tmp")
         self.entry([("put", b"A", b"later"), ("revise", b"later")])
         backend = self.rig.backend
-        assert self.rig.rebuild(lambda done: backend.install(received.path, done)) is None
+        assert self.rig.rebuild(lambda done: backend.install(received, done)) is None
         self.index -= 1
-        assert backend.applied()[0] == received.index == self.index
+        assert backend.applied()[0] == self.index
         assert backend.durable_index == self.index
         self.tables = copy.deepcopy(self.history[self.index])
         self.revision -= 1

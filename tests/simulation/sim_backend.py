@@ -260,6 +260,9 @@ class SimStateCopy:
         self._at += len(chunk)
         return chunk
 
+    def rejected(self) -> None:
+        pass
+
     def close(self) -> None:
         self._data = b""
 

@@ -151,10 +151,10 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
         os.fsync(file.fileno())
 
 
-def write_etcd_file(source: str, file: BinaryIO, advance: Advance) -> None:
+def write_etcd_file(source: str, file: BinaryIO, advance: Advance, head: bytes = b"") -> None:
     """Write the esker database `source` to the empty, seekable `file` in etcd's format.
 
-    Raises CorruptionError, NewerFormat, msgspec.DecodeError or OSError.
+    `head` is as for `read_file`. Raises CorruptionError, NewerFormat, DecodeError or OSError.
     """
     left = os.path.getsize(source)
 
@@ -167,7 +167,7 @@ def write_etcd_file(source: str, file: BinaryIO, advance: Advance) -> None:
 
     tables = {bucket: table for table, bucket in BUCKETS.items()}
     writer = BboltWriter(file)
-    with read_file(source) as database:
+    with read_file(source, head) as database:
         for bucket in sorted((*tables, *EMPTY_BUCKETS)):
             table = tables.get(bucket)
             rows = TO_ETCD[table](stored(table)) if table else ()

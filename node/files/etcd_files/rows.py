@@ -27,14 +27,13 @@ all other rows are dropped.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.record import HEAD_BYTES, encode_put, encode_tombstone, message_of
-from esker.mvcc.revision import decode_row_key, is_tombstone, row_key
+from esker.mvcc.revision import is_tombstone, main_of, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
     SCHEDULED_COMPACTED_REV,
@@ -159,7 +158,7 @@ _read_quota, _write_quota = reader(PrefixQuotaRequest), writer(PrefixQuotaReques
 
 def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, record in rows:
-        main = decode_row_key(key).main
+        main = main_of(key)
         if is_tombstone(key):
             yield key, encode_tombstone(_read_kv(record).key)
         elif record:
@@ -171,8 +170,11 @@ def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 def _put_from_etcd(record: bytes, main: int) -> bytes:
     # A record that encodes to the same bytes again needs none of `_read_kv`'s checks, which take a
     # third of the conversion's time.
-    with suppress(DecodeError):
+    try:
         kv = _parse_kv(record)
+    except DecodeError:
+        pass
+    else:
         row = encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
         if row[HEAD_BYTES:] == record:
             return row
@@ -183,7 +185,7 @@ def _put_from_etcd(record: bytes, main: int) -> bytes:
 def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, value in rows:
         if key in _REVISIONS:
-            yield _REVISIONS[key], encode_int(decode_row_key(value).main)
+            yield _REVISIONS[key], encode_int(main_of(value))
 
 
 def _leases_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -271,7 +273,7 @@ one.
 
 def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, row in rows:
-        decode_row_key(key)  # Raises CorruptionError for a damaged key.
+        main_of(key)  # Raises CorruptionError for a damaged key.
         yield key, message_of(key, row)
 
 
@@ -291,7 +293,7 @@ def with_revision(rows: Iterable[Row], compacted: int) -> Iterator[Row]:
     key = row_key(0, 0)
     for key, value in rows:
         yield key, value
-    if compacted > max(decode_row_key(key).main, FIRST_REV):
+    if compacted > max(main_of(key), FIRST_REV):
         yield row_key(compacted, 0), b""
 
 

@@ -13,7 +13,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Protocol
@@ -219,3 +219,10 @@ def on_loop(path: Path, **options: Any) -> LmdbBackend:
     loop = asyncio.get_running_loop()
     options = {"tables": schema.TABLES, "map_size": 256 << 20} | options
     return LmdbBackend(path, post=loop.call_soon_threadsafe, clock=time.monotonic, **options)
+
+
+def save(copy, path: Path) -> Path:
+    """Write a copy of a database to a file, as a peer does, and close it."""
+    with closing(copy):
+        path.write_bytes(b"".join(iter(lambda: copy.read(5000), b"")))
+    return path

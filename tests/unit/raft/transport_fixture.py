@@ -70,6 +70,9 @@ class Source:
         self._at += len(chunk)
         return chunk
 
+    def rejected(self) -> None:
+        self.was_rejected = True
+
     def close(self) -> None:
         self.closed += 1
 

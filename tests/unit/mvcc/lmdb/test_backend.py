@@ -20,6 +20,7 @@ from tests.unit.mvcc.backends import (
     LmdbRig,
     put_entries,
     row,
+    save,
 )
 
 BEFORE_COMMIT = "backend.before_commit"
@@ -97,10 +98,10 @@ def test_install_inside_an_entry_ends_that_entry(rig: LmdbRig) -> None:
     """A snapshot replaces the state that the entry belonged to, and later entries follow."""
     put_entries(rig.backend, 1, 1)
     rig.flush()
-    received = rig.backend.open_copy()
+    received = save(rig.backend.open_copy(), rig.path / "received.tmp")
     rig.backend.begin_entries()
     rig.backend.put(LEASE, b"a", b"half")
-    assert rig.rebuild(lambda done: rig.backend.install(received.path, done)) is None
+    assert rig.rebuild(lambda done: rig.backend.install(received, done)) is None
     assert rig.backend.get(LEASE, b"a") is None
     rig.flush()
     rig.backend.begin_entries()

@@ -16,7 +16,7 @@ import pytest
 
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.lmdb.backend import BatchLimits
-from tests.unit.mvcc.backends import LmdbRig, numbers, row
+from tests.unit.mvcc.backends import LmdbRig, numbers, row, save
 
 EXIT_CODE = 77
 ENTRIES = 60
@@ -74,8 +74,8 @@ def run_child(path: Path, point: str, count: int) -> None:
         if index == ENTRIES // 2:
             rig.backend.defragment(lambda error: None)
     rig.flush()
-    received = rig.backend.open_copy()
-    assert rig.rebuild(lambda done: rig.backend.install(received.path, done)) is None
+    received = save(rig.backend.open_copy(), rig.path / "received.tmp")
+    assert rig.rebuild(lambda done: rig.backend.install(received, done)) is None
     rig.close()
     os._exit(0)
 

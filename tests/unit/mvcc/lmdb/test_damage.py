@@ -6,6 +6,7 @@ import errno
 import os
 import random
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import lmdb
@@ -112,12 +113,17 @@ def test_every_start_ends_in_the_right_data_or_a_corruption_error(
     assert outcomes == {"rejected", "harmless"}
 
 
+def verify_copy(backend) -> None:
+    with closing(backend.open_copy()) as copy:
+        copy.verify()
+
+
 READS: dict[str, Callable[[LmdbRig], object]] = {
     "get": lambda rig: rig.backend.get(KEY, row_key(1, 0)),
     "get_many": lambda rig: rig.backend.get_many(KEY, [row_key(1, 0)]),
     "range": lambda rig: rig.backend.range(KEY, b"", END, 0),
     "view": lambda rig: rig.backend.snapshot().range(KEY, b"", END, 0),
-    "copy": lambda rig: rig.backend.open_copy(),
+    "copy": lambda rig: verify_copy(rig.backend),
 }
 
 

@@ -6,7 +6,6 @@ import errno
 import os
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -27,6 +26,7 @@ from tests.unit.mvcc.backends import (
     numbers,
     put_entries,
     row,
+    save,
 )
 
 
@@ -233,9 +233,7 @@ def received(tmp_path: Path) -> Path:
     donor.backend.put(LEASE, b"their lease", b"1")
     donor.backend.end_entries(900, 4)
     donor.flush()
-    copy = donor.backend.open_copy()
-    path = tmp_path / "900.snap.db"
-    os.rename(copy.path, path)
+    path = save(donor.backend.open_copy(), tmp_path / "900.snap.db")
     donor.close()
     verify(str(path))
     return path
@@ -319,36 +317,21 @@ def test_a_commit_forced_during_a_failed_install_completes(rig: LmdbRig, tmp_pat
 # ---- copies
 
 
-def test_copy_has_its_own_index(rig: LmdbRig) -> None:
+def test_a_copy_outlasts_later_commits_and_its_generation(rig: LmdbRig, tmp_path: Path) -> None:
     delete(rig, 1, 150)
-    copy = rig.backend.open_copy()
+    copy, rows = rig.backend.open_copy(), rig.backend.range(KEY, b"", b"\xff", 0)
     assert (copy.index, copy.term) == (201, 1)
-    assert os.path.getsize(copy.path) == copy.size < rig.backend.size().size
-    verify(copy.path)
-    rig.backend.put(KEY, row(202), b"later")
-    rig.backend.end_entries(202, 1)
-    rig.flush()
-    verify(copy.path)
-    second = rig.backend.open_copy()
-    assert (second.index, copy.index) == (202, 201)
-    copy.close()
-    copy.close()
-    second.close()
-    assert names(rig.path) == {"CURRENT", "00000001"}
-
-
-def test_a_copy_onto_a_full_disk_leaves_nothing(
-    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def fail(handle: int) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    with monkeypatch.context() as patch:
-        failing = SimpleNamespace(**{**vars(os), "fsync": fail})
-        patch.setattr("esker.mvcc.lmdb.generations.os", failing)
-        with pytest.raises(BackendFailed, match="No space left"):
-            rig.backend.open_copy()
-    assert names(rig.path) == {"CURRENT", "00000001"}
+    for index in range(202, 230):
+        rig.backend.delete(KEY, rows[index - 202][0])
+        rig.backend.put(KEY, row(index), b"later" * 1000)
+        rig.backend.end_entries(index, 1)
+        rig.flush()
+    assert rig.rebuild(rig.backend.defragment) is None
+    copy.verify()
+    found = {}
+    path = save(copy, tmp_path / "copy")
+    file = verify(str(path), lambda table, each: found.update({table: list(each)}))
+    assert (file.applied, found[KEY], path.stat().st_size) == ((201, 1), rows, copy.size)
     assert rig.backend.info().readers == 0
 
 

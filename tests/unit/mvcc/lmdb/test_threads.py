@@ -15,7 +15,6 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import SnapshotExpired
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
-from esker.mvcc.lmdb.files import verify
 from tests.unit.mvcc.backends import END, TABLES, on_loop, row
 from tests.unit.mvcc.backends import numbers as stored
 
@@ -41,7 +40,7 @@ def read_view(backend: LmdbBackend, view: object) -> int:
 
 def take_copy(backend: LmdbBackend) -> int:
     copy = backend.open_copy()
-    verify(copy.path)
+    copy.verify()
     copy.close()
     return copy.index
 

@@ -617,6 +617,7 @@ async def test_failed_snapshots_leave_nothing(one: Member, two: Member, fault: s
     await one.recorder.until(lambda: one.recorder.results)
     assert one.recorder.results == [(to, False)]
     assert source.closed == 1
+    assert fault != "disk full" or source.was_rejected
     if fault in ("disk full", "source breaks"):
         await eventually(lambda: two.recorder.sinks[0].ended == "aborted")
     else:
