@@ -15,8 +15,9 @@ from esker.analyzer.findings import counted
 from esker.analyzer.kubernetes import facts_of
 from esker.analyzer.source import Source, open_source
 from esker.analyzer.wording import text_of
-from esker.objects import decode, render
 from esker.objects.changes import Revision, compare_revisions
+from esker.objects.display import render
+from esker.objects.values import decode
 from esker.units import human_bytes
 
 STEPS_MAX = 200

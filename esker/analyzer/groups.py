@@ -29,7 +29,7 @@ from esker.analyzer.history import KeyHistory
 from esker.analyzer.kubernetes import HELM, ObjectFacts, Owner, facts_of, with_roots
 from esker.analyzer.prefixes import SEPARATORS, Keys
 from esker.analyzer.samples import Samples, newest
-from esker.objects import decode
+from esker.objects.values import decode
 
 SHARE_MIN = 0.05
 """The fraction of all row bytes that makes a group."""

@@ -39,6 +39,9 @@ Wrapper = TypeVar("Wrapper")
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
+_EVENTS_PER_TRIP = 100
+"""A trip to the loop's thread costs as much as ten events."""
+
 
 class BlockingRange:
     """A `Range` to iterate with `for`."""
@@ -80,7 +83,7 @@ class BlockingWatch:
     def __next__(self) -> Event:
         # The events stay with the inner watch until they are returned, so Ctrl-C loses none.
         if not self._inner._events:
-            self._runner.run(self._inner._buffer_events)
+            self._runner.run(lambda: self._inner._buffer_events(_EVENTS_PER_TRIP))
         if not self._inner._events:
             raise StopIteration
         return self._inner._events.popleft()
@@ -106,10 +109,12 @@ class BlockingCall(Generic[Request, Response]):
         self.close()
 
     def __iter__(self) -> Iterator[Response]:
-        return self._runner.iterate(self._inner)
+        return iter(self.receive, None)
 
     def receive(self, timeout: float | None = None) -> Response | None:
-        return self._runner.run(lambda: self._inner.receive(timeout))
+        if not self._inner._received:
+            self._runner.run(lambda: self._inner._fill(timeout))
+        return self._inner._take()
 
     def send(self, request: Request) -> None:
         self._runner.loop.call_soon_threadsafe(self._inner.send, request)

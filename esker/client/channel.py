@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from copy import copy
@@ -52,7 +53,7 @@ class Call(Generic[Request, Response]):
     def __init__(self, rpc: Rpc[Request, Response], stream: Stream, pool: Pool) -> None:
         self._rpc, self._stream = rpc, stream
         self._pool = pool  # Dropping it would close the connection.
-        self._peeked: Response | None = None
+        self._received: deque[bytes] = deque()
 
     def __enter__(self) -> Self:
         return self
@@ -75,14 +76,24 @@ class Call(Generic[Request, Response]):
         Raises TimeoutError after `timeout` seconds, which leaves the call open, and Error if the
         call has failed or the server has canceled the watch.
         """
-        response, self._peeked = self._peeked, None
-        if response is not None:
-            return response
-        if not await self._stream.wait(timeout):
-            raise TimeoutError
-        data = self._stream.take()
-        if data is None:
-            return None
+        await self._fill(timeout)
+        return self._take()
+
+    async def _fill(self, timeout: float | None) -> None:
+        """Move all that has arrived to `_received`, where another thread can `_take` it."""
+        stream = self._stream
+        if not self._received:
+            if not await stream.wait(timeout):
+                raise TimeoutError
+            while (data := stream.take()) is not None:
+                self._received.append(data)
+                if not stream.messages:
+                    break
+
+    def _take(self) -> Response | None:
+        return self._decode(self._received.popleft()) if self._received else None
+
+    def _decode(self, data: bytes) -> Response:
         response = decode(self._rpc.response, data)
         if isinstance(response, WatchResponse) and response.canceled:
             raise error_of_cancellation(response)
@@ -102,7 +113,9 @@ class Call(Generic[Request, Response]):
         if self._rpc is not rpcs.OBSERVE:  # It says nothing until there is a leader.
             if not await self._stream.wait(timeout):
                 raise timed_out(self._stream.connection)
-            self._peeked = await self.receive()
+            await self._fill(None)
+            if self._received and self._rpc is rpcs.WATCH:
+                self._decode(self._received[0])  # This raises if the watch was rejected.
 
 
 class Channel:

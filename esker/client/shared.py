@@ -211,7 +211,7 @@ class Watchers(Shared):
     def _route(self, message: bytes) -> None:
         response = parse(WatchResponse, message)
         watcher = self._parts.get(response.watch_id)
-        if response.created and self._unconfirmed:
+        if self._unconfirmed and (response.created or not self.confirmed):
             watcher = self._confirm(None if response.canceled else response.watch_id)
         elif response.watch_id == ALL_WATCHES:
             curious, self._curious = self._curious, set()

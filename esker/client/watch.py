@@ -117,14 +117,21 @@ class Watch:
         except Error as error:
             return error
 
-    async def _buffer_events(self) -> bool:
-        """Wait until `_events` has one. Return False if the watch is closed first."""
-        while not self._events:
+    async def _buffer_events(self, wanted: int = 1) -> bool:
+        """Wait until `_events` has one, and add up to `wanted` from what has arrived.
+        Return False if the watch is closed first.
+        """
+        while not self._events or (len(self._events) < wanted and self._has_responses):
             response = await self._receive()
             if response is None:
                 return False
             self._events.extend(response.events)
         return True
+
+    @property
+    def _has_responses(self) -> bool:
+        """Those of a watcher that has ended do not count, because an error may be among them."""
+        return bool(self._watcher and self._watcher.messages and not self._watcher.has_ended)
 
     async def _receive(self) -> WatchResponse | None:
         if (starting := self._starting) is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -46,36 +47,36 @@ _PROBE_SECONDS = 1.0
 _REPEAT_SECONDS = 0.05
 
 COMMANDS = {
-    "alarm": "maintenance:alarm",
-    "auth": "auth:auth",
-    "backup": "backup:backup",
-    "check": "check:check",
-    "compaction": "kv:compaction",
-    "completion": "completion:completion",
-    "defrag": "maintenance:defrag",
-    "del": "kv:delete",
-    "doctor": "doctor:doctor",
-    "downgrade": "maintenance:downgrade",
-    "elect": "lock:elect",
-    "endpoint": "endpoint:endpoint",
-    "get": "kv:get",
-    "hashkv": "snapshot:hashkv",
-    "lease": "lease:lease",
-    "lock": "lock:lock",
-    "make-mirror": "mirror:make_mirror",
-    "member": "member:member",
-    "move-leader": "member:move_leader",
-    "put": "kv:put",
-    "quota": "quota:quota",
-    "role": "auth:role",
-    "snapshot": "snapshot:snapshot",
-    "space": "space:space",
-    "top": "top:top",
-    "txn": "kv:txn",
-    "ui": "ui:ui",
-    "undo": "undo:undo",
-    "user": "auth:user",
-    "watch": "watch:watch",
+    "alarm": ("maintenance:alarm", "List and disarm alarms."),
+    "auth": ("auth:auth", "Enable or disable authentication."),
+    "backup": ("backup:backup", "Back up continuously, and restore to a point in time."),
+    "check": ("check:check", "Check the cluster's performance under load."),
+    "compaction": ("kv:compaction", "Discard the history before a revision."),
+    "completion": ("completion:completion", "Print a completion script for bash, zsh or fish."),
+    "defrag": ("maintenance:defrag", "Return free space to the file system."),
+    "del": ("kv:delete", "Delete a key or a range."),
+    "doctor": ("doctor:doctor", "Check a cluster and suggest a fix for each problem."),
+    "downgrade": ("maintenance:downgrade", "Prepare for the previous minor version of etcd."),
+    "elect": ("lock:elect", "Campaign in an election, and lead until interrupted."),
+    "endpoint": ("endpoint:endpoint", "Query the state of each endpoint."),
+    "get": ("kv:get", "Read a key or a range."),
+    "hashkv": ("snapshot:hashkv", "Hash the history in a snapshot or a database."),
+    "lease": ("lease:lease", "Grant, renew, inspect and revoke leases."),
+    "lock": ("lock:lock", "Hold a lock until interrupted, or while a command runs."),
+    "make-mirror": ("mirror:make_mirror", "Mirror keys and their changes to another cluster."),
+    "member": ("member:member", "Manage cluster membership."),
+    "move-leader": ("member:move_leader", "Transfer leadership to a member."),
+    "put": ("kv:put", "Write a key."),
+    "quota": ("quota:quota", "Show or set the quotas."),
+    "role": ("auth:role", "Manage roles and their permissions."),
+    "snapshot": ("snapshot:snapshot", "Save, inspect, verify, restore and convert snapshots."),
+    "space": ("space:space", "Explain what fills a database."),
+    "top": ("top:top", "Show which clients and prefixes cause the load."),
+    "txn": ("kv:txn", "Compare keys and atomically read or change them."),
+    "ui": ("ui:ui", "Serve the web console for a cluster or a file."),
+    "undo": ("undo:undo", "Put keys back to an earlier revision or time."),
+    "user": ("auth:user", "Manage users, their passwords and their roles."),
+    "watch": ("watch:watch", "Watch for changes."),
 }
 
 
@@ -128,7 +129,9 @@ def show_options(ctx: click.Context) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run one command and exit with the code that etcdctl would use."""
     sys.unraisablehook = _repeat_lost_interrupt
-    sys.exit(run(arguments))
+    code = run(arguments)
+    gc.freeze()  # Collecting every module at exit would add a tenth to a short command.
+    sys.exit(code)
 
 
 def _repeat_lost_interrupt(lost: sys.UnraisableHookArgs) -> None:

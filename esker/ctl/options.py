@@ -1,11 +1,11 @@
 """Global flags, and the functions that all commands share.
 
 A flag takes precedence over `ESKERCTL_*`, which takes precedence over `ETCDCTL_*`.
+Every command loads this module, so what only some flags need is imported on use.
 """
 
 from __future__ import annotations
 
-import getpass
 import os
 import re
 import sys
@@ -13,12 +13,11 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import wraps
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 from click.core import ParameterSource
 
-from esker.backup.moments import Moment, parse_moment
 from esker.client import (
     BlockingClient,
     NoLeader,
@@ -30,7 +29,9 @@ from esker.client import (
     rpcs,
     settings,
 )
-from esker.node.config.values import exact_duration_ms
+
+if TYPE_CHECKING:
+    from esker.backup.moments import Moment
 
 ERROR, BAD_CONNECTION, BAD_INPUT, BAD_FEATURE = 1, 2, 3, 4
 INTERRUPTED, IO_ERROR, BAD_ARGUMENTS = 5, 6, 128
@@ -104,6 +105,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg, unused-ignore]
     def convert(self, value: Any, param: Any, ctx: Any) -> float:
         if isinstance(value, float):
             return value
+        from esker.node.config.values import exact_duration_ms
+
         try:
             seconds = exact_duration_ms(value[1:] if value[:1] in "+-" else value) / 1e3
         except ValueError as error:
@@ -117,6 +120,8 @@ class MomentType(click.ParamType):  # type: ignore[type-arg, unused-ignore]
     name = "revision|time"
 
     def convert(self, value: Any, param: Any, ctx: Any) -> Moment:
+        from esker.backup.moments import parse_moment
+
         try:
             return parse_moment(value, datetime.now(UTC))
         except ValueError as error:
@@ -352,6 +357,8 @@ def prompt_password(prompt: str) -> str:
     """Read a password from the terminal without echo."""
     if not sys.stdin.isatty():
         fail("cannot prompt for a password: standard input is not a terminal", BAD_ARGUMENTS)
+    import getpass
+
     return getpass.getpass(prompt)
 
 

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
-from json import dumps, loads
+from itertools import chain, islice
 from typing import Any
 
 import click
+import msgspec
 from msgspec.structs import asdict
 
 from esker.client import KeyValue
@@ -37,6 +37,7 @@ Field = tuple[str, object]
 """One line of the `fields` format. A value of None prints a blank line."""
 
 BLANK: Field = ("", None)
+_LINES_PER_WRITE = 1000
 
 
 def emit(
@@ -54,10 +55,13 @@ def emit(
     """
     match write_format():
         case "json":
+            from json import dumps
+
             click.echo(dumps(json(), separators=(",", ":"), ensure_ascii=False))
         case "fields":
-            for line in field_lines(fields):
-                click.echo(line)
+            lines = field_lines(fields)
+            while batch := list(islice(lines, _LINES_PER_WRITE)):
+                click.echo("\n".join(batch))
         case "table":
             if table is None:
                 fail("table not supported as output format", BAD_FEATURE)
@@ -74,11 +78,13 @@ def emit(
 # Bytes and numbers
 
 
-def display_bytes(data: bytes) -> bytes:
-    """Return a key or value for simple output: raw, or as `\\x..` escapes with --hex."""
-    if not setting("hex", False):
-        return data
-    return "".join(f"\\x{byte:02x}" for byte in data).encode()
+def display_lines(items: Iterable[bytes]) -> bytes:
+    """Return keys and values for simple output, one per line: raw, or as `\\x..` with --hex."""
+    if setting("hex", False):
+        items = (
+            f"\\x{each.hex(' ')}".replace(" ", "\\x").encode() if each else b"" for each in items
+        )
+    return b"\n".join(items)
 
 
 def human_seconds(seconds: float) -> str:
@@ -98,7 +104,10 @@ def b64(data: bytes) -> str:
 
 
 def _json_scalar(field: MessageField) -> Convert | None:
-    converters: dict[FieldKind, Convert] = {FieldKind.BYTES: b64, FieldKind.JSON: loads}
+    converters: dict[FieldKind, Convert] = {
+        FieldKind.BYTES: b64,
+        FieldKind.JSON: msgspec.json.decode,
+    }
     return converters.get(field.kind)
 
 

@@ -82,17 +82,27 @@ def plain_booleans(args: Sequence[str], flags: Mapping[str, Sequence[str]]) -> l
 
 
 class Group(Command, click.Group):
-    """A group of commands. `lazy` maps further names to `module:attribute` in `ctl.commands`."""
+    """A group of commands. `lazy` maps further names to `module:attribute` in `ctl.commands`, and
+    to a summary, so that listing them imports none.
+    """
 
     command_class = Command
     group_class: type[click.Group] | type[type] = type
 
-    def __init__(self, *arguments: Any, lazy: Mapping[str, str] = {}, **options: Any) -> None:
+    def __init__(
+        self, *arguments: Any, lazy: Mapping[str, tuple[str, str]] = {}, **options: Any
+    ) -> None:
         super().__init__(*arguments, **options)
         self._lazy = lazy
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted([*self.commands, *self._lazy])
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        rows = [(name, summary) for name, (_, summary) in self._lazy.items()]
+        rows += [(name, each.get_short_help_str()) for name, each in self.commands.items()]
+        with formatter.section("Commands"):
+            formatter.write_dl(sorted(rows))
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         names = self.list_commands(ctx)
@@ -104,7 +114,7 @@ class Group(Command, click.Group):
     def _load(self, name: str) -> click.Command:
         if name in self.commands:
             return self.commands[name]
-        module, _, attribute = self._lazy[name].partition(":")
+        module, _, attribute = self._lazy[name][0].partition(":")
         command: click.Command = getattr(import_module(f"esker.ctl.commands.{module}"), attribute)
         return command
 

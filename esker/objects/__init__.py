@@ -7,9 +7,3 @@
 Values come from any client, so nothing here raises on bad input, and the work per value is bounded.
 A value that is malformed, too deeply nested or too complex counts as opaque bytes.
 """
-
-from esker.objects.changes import Comparison, compare
-from esker.objects.display import render
-from esker.objects.values import Decoded, decode
-
-__all__ = ["Comparison", "Decoded", "compare", "decode", "render"]

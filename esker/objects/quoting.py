@@ -18,6 +18,8 @@ ESCAPES = {
 def quoted(data: bytes | str) -> str:
     """Quote a string as Go does, escaping unprintable characters."""
     text = data if isinstance(data, str) else data.decode("utf-8", "surrogateescape")
+    if text.isprintable():  # This makes `get -w fields` three times as fast.
+        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
     return '"' + "".join(ESCAPES.get(char) or _escape_unprintable(char) for char in text) + '"'
 
 

@@ -102,7 +102,7 @@ def download_to(client: BlockingClient, file: IO[bytes], reporter: Reporter = SI
                 os.fsync(file.fileno())
                 synced = size
             tail += chunk.blob
-            digest.update(tail[:-DIGEST_BYTES])
+            digest.update(memoryview(tail)[:-DIGEST_BYTES])
             tail = tail[-DIGEST_BYTES:]
             progress.advance(len(chunk.blob), remaining=chunk.remaining_bytes)
     file.flush()

@@ -177,8 +177,7 @@ def _as_etcdctl(response: WatchResponse) -> object:
 def _lines(response: WatchResponse) -> Iterator[bytes]:
     for event in response.events:
         yield event.type.name.encode()
-        for pair in filter(None, (event.prev_kv, event.kv)):
-            yield from pair_lines(pair)
+        yield from pair_lines(event.prev_kv, event.kv)
 
 
 def _fields(response: WatchResponse) -> Iterator[Field]:

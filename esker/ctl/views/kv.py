@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
+from operator import attrgetter
 
 from esker.client import KeyValue
-from esker.ctl.output import Field, as_json, display_bytes, emit, header_fields, pair_fields
+from esker.ctl.output import Field, as_json, display_lines, emit, header_fields, pair_fields
 from esker.node.api.messages import DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse
 
 KvResponse = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
@@ -29,24 +31,23 @@ def _as_etcdctl(response: KvResponse) -> object:
     return shown
 
 
-def pair_lines(pair: KeyValue) -> Iterator[bytes]:
-    yield display_bytes(pair.key)
-    yield display_bytes(pair.value)
+def pair_lines(*pairs: KeyValue | None, values_only: bool = False) -> Iterator[bytes]:
+    """Yield the lines of all pairs as one piece, because each piece takes a write."""
+    if present := list(filter(None, pairs)):
+        both = chain.from_iterable(map(attrgetter("key", "value"), present))
+        yield display_lines(map(attrgetter("value"), present) if values_only else both)
 
 
 def lines(response: KvResponse, *, values_only: bool = False) -> Iterator[bytes]:
     match response:
         case RangeResponse():
-            for pair in response.kvs:
-                yield from [display_bytes(pair.value)] if values_only else pair_lines(pair)
+            yield from pair_lines(*response.kvs, values_only=values_only)
         case PutResponse():
             yield b"OK"
-            if response.prev_kv:
-                yield from pair_lines(response.prev_kv)
+            yield from pair_lines(response.prev_kv)
         case DeleteRangeResponse():
             yield b"%d" % response.deleted
-            for pair in response.prev_kvs:
-                yield from pair_lines(pair)
+            yield from pair_lines(*response.prev_kvs)
         case TxnResponse():
             yield b"SUCCESS" if response.succeeded else b"FAILURE"
             for each in response.responses:

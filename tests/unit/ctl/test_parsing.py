@@ -65,12 +65,14 @@ def test_help_lists_own_options_first(capsys: pytest.CaptureFixture[str]) -> Non
     assert "--endpoints" in shared and "--data-dir" not in shared
 
 
-def test_get_loads_no_other_command() -> None:
-    code = "import sys; from esker.ctl.__main__ import run; run(['get']); print(*sys.modules)"
+@pytest.mark.parametrize(("argument", "modules"), [("get", ["kv"]), ("--help", [])])
+def test_a_command_loads_little_else(argument: str, modules: list[str]) -> None:
+    code = f"import sys, esker.ctl.__main__ as m; m.run(['{argument}']); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     loaded = done.stdout.split()
-    assert [name for name in loaded if ".commands." in name] == ["esker.ctl.commands.kv"]
-    assert not {"rich", "lmdb", "aiohttp"} & set(loaded)
+    assert [name.rpartition(".")[2] for name in loaded if ".commands." in name] == modules
+    unwanted = {"rich", "lmdb", "aiohttp", "esker.objects.values", "esker.node.config"}
+    assert not unwanted & set(loaded)
 
 
 # -- the input of `eskerctl txn`

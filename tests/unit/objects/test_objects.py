@@ -14,8 +14,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.analyzer.source import open_source
-from esker.objects import compare, decode, render, schema
+from esker.objects import schema
 from esker.objects.cbor import CBOR_MAGIC
+from esker.objects.changes import compare
+from esker.objects.display import render
+from esker.objects.values import decode
 from esker.objects.writers import writer_of
 from tests.etcd_snapshots import unpack
 from tests.examples import examples
