@@ -18,8 +18,8 @@ request and the data, so slicing is deterministic.
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import Final, Generic, TypeVar
+from collections.abc import Generator, Iterator
+from typing import Final, Generic, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -55,12 +55,10 @@ def keys_in_slice() -> int:
 
 def finish(steps: Steps[T]) -> T:
     """Run all steps without pausing and return the result."""
-    try:
-        while True:
-            next(steps)
-    except StopIteration as end:
-        result: T = end.value
-        return result
+    work = LongWork(steps)
+    while not work.do_slice():
+        pass
+    return cast("T", work.result)
 
 
 class LongWork(Generic[T]):
@@ -70,12 +68,16 @@ class LongWork(Generic[T]):
     - `kept`: bytes held in memory by the partial result.
     """
 
-    __slots__ = ("_steps", "kept", "result")
+    __slots__ = ("_results", "_steps", "kept")
 
     def __init__(self, steps: Steps[T]) -> None:
-        self._steps = steps
+        self._results: list[T] = []
+        self._steps = _keeping_result(steps, self._results)
         self.kept = 0
-        self.result: T | None = None
+
+    @property
+    def result(self) -> T | None:
+        return self._results[0] if self._results else None
 
     def do_slice(self) -> bool:
         """Do SLICE_BYTES of work or slightly more, and return True when finished.
@@ -83,12 +85,14 @@ class LongWork(Generic[T]):
         The operation's exceptions propagate.
         """
         done = 0
-        try:
-            while done < SLICE_BYTES:
-                work = next(self._steps)
-                done += work.done
-                self.kept += work.kept
-        except StopIteration as end:
-            self.result = end.value
-            return True
-        return False
+        for work in self._steps:
+            done += work.done
+            self.kept += work.kept
+            if done >= SLICE_BYTES:
+                return False
+        return True
+
+
+def _keeping_result(steps: Steps[T], results: list[T]) -> Iterator[Work]:
+    """Catching StopIteration instead would take longer than a short operation itself."""
+    results.append((yield from steps))

@@ -81,10 +81,11 @@ class ReadTxn:
         """
         store = self._store
         entry = store.index.entries.get(key)
-        if entry is None or (found := entry.at(self.revision)) is None:
+        if entry is None or (entry.main <= self.revision and not entry.created):
             return None
         if needs_value or entry.main > self.revision:
-            return store.read(found)
+            found = entry.at(self.revision)
+            return None if found is None else store.read(found)
         return KeyValue(key, b"", entry.created, entry.main, entry.version, store.lease_of(key))
 
     def range(
@@ -290,10 +291,9 @@ class WriteTxn(ReadTxn):
                 break
         return Deleted(keys, prev_kvs)
 
-    def delete_keys(self, keys: Iterable[bytes]) -> None:
+    def delete_keys(self, keys: list[bytes]) -> None:
         """Delete these keys in order. All of them must exist."""
-        entries = self._store.index.entries
-        self._delete([entries[key] for key in keys])
+        self._delete(self._store.index.entries_of(keys))
 
     def _delete(self, entries: list[KeyIndex]) -> None:
         store, main, changes = self._store, self._main, self._changes

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
@@ -16,9 +17,9 @@ from esker.raft.core.message import Message, MessageType
 from esker.raft.core.types import Entry, HardState, Snapshot
 
 _encoder = msgspec.msgpack.Encoder()
-_message_decoder = msgspec.msgpack.Decoder(Message)
+_message_decoder: Final = msgspec.msgpack.Decoder(Message)
 _hard_state = struct.Struct("<QQQ")
-_types = frozenset(int(type_) for type_ in MessageType)
+_types: Final = frozenset(int(type_) for type_ in MessageType)
 
 encode_message = encode_entries = encode_snapshot = _encoder.encode
 
@@ -39,31 +40,16 @@ def decode_message(data: bytes | memoryview) -> Message:
         raise StepRejected(f"malformed message: {error}") from error
     if message.type not in _types:
         raise StepRejected(f"unknown message type {message.type}")
-    numbers = (
-        message.to,
-        message.sender,
-        message.term,
-        message.log_term,
-        message.index,
-        message.commit,
-        message.reject_hint,
-        message.context,
-    )
-    if min(numbers) < 0:
-        raise StepRejected(f"negative number in a message of type {message.type}")
     if message.type == MessageType.APPEND:
         _check_contiguous(message.index, message.entries)
-    snapshot = message.snapshot
-    if snapshot is not None and (snapshot.index < 0 or snapshot.term < 0):
-        raise StepRejected("negative number in a snapshot")
     return message
 
 
 def _check_contiguous(index: int, entries: Sequence[Entry]) -> None:
     for entry in entries:
         index += 1
-        if entry.index != index or entry.term < 0:
-            raise StepRejected(f"expected entry {index}, got {entry.index} of term {entry.term}")
+        if entry.index != index:
+            raise StepRejected(f"expected entry {index}, got {entry.index}")
 
 
 def encode_hard_state(state: HardState) -> bytes:

@@ -11,21 +11,22 @@ from collections.abc import Callable, Sequence
 from functools import cache, lru_cache
 from typing import Any, Final
 
+from librt.strings import BytesWriter
 from msgspec.structs import asdict
 
 from esker.mvcc import kv
 from esker.mvcc.pairs import StoredPairs, kv_slices
 from esker.mvcc.record import join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
-from esker.mvcc.varint import write_varint
+from esker.mvcc.varint import append_field, write_varint
 from esker.node.api.fields import fields_of, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
     PutResponse,
     RangeResponse,
     RangeStreamResponse,
+    ResponseHeader,
     ResponseOp,
-    RevisionResponse,
     TxnResponse,
     WatchResponse,
 )
@@ -41,8 +42,6 @@ from esker.node.codec.long_responses import (
 from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, LENGTH_DELIMITED, reader
 
-_CACHED_HEADERS: Final = 64
-"""Most responses carry one of the latest few revisions."""
 _CACHED_SIZES: Final = 4096
 _CACHED_WATCH_IDS: Final = 4096
 """Clients count their watchers from 0 on every stream, so the same IDs keep coming back."""
@@ -64,12 +63,7 @@ class ProtobufCodec:
     ) -> None:
         self._fields_max = max(FIELDS_MAX, FIELDS_PER_TXN_OP * txn_ops_max)
         self._term = term
-        # Updating one message in place is several times faster than building one per response.
-        self._envelope = protobuf_class(RevisionResponse)(
-            header={"cluster_id": cluster_id, "member_id": member_id}
-        )
-        self._header_fields = self._envelope.header
-        self._cached_header = lru_cache(_CACHED_HEADERS)(self._encode_header)
+        self._ids = writer(ResponseHeader)(ResponseHeader(cluster_id, member_id))
 
     def decoder(self, request: type) -> Callable[[bytes], Any]:
         """Return a function that decodes this request type or raises MalformedMessage."""
@@ -125,14 +119,7 @@ class ProtobufCodec:
         return [prefix(len(head) + sum(map(len, chunks))) + head, *chunks]
 
     def _header(self, revision: int) -> bytes:
-        """Encode the `header` field, which is the first field of every response."""
-        return self._cached_header(revision, self._term())
-
-    def _encode_header(self, revision: int, term: int) -> bytes:
-        self._header_fields.revision = revision
-        self._header_fields.raft_term = term
-        encoded: bytes = self._envelope.SerializeToString()
-        return encoded
+        return _header(self._ids, revision, self._term())
 
     def _encode_range_part(self, response: RangeStreamResponse) -> bytes:
         part = response.range_response
@@ -196,7 +183,7 @@ def _write_txn(response: TxnResponse) -> bytes:
     previous, encoded = None, b""
     for op in response.responses:
         if op is not previous:  # The puts of a txn share their response.
-            previous, body = op, _nested_header(nested_revision(op)) + _joiner(type(op))(op)
+            previous, body = op, _header(b"", nested_revision(op), 0) + _joiner(type(op))(op)
             encoded = _op_tags(type(op), len(body)) + body
         parts.append(encoded)
     return b"".join(parts)
@@ -210,14 +197,19 @@ def _joiner(response: type) -> Callable[[Any], bytes]:
     return _write_range if response is RangeResponse else writer(response)
 
 
-@lru_cache(_CACHED_HEADERS)
-def _nested_header(revision: int) -> bytes:
-    """Encode the `header` field of an operation in a txn; see `dicts.nested_revision`."""
-    if not revision:
-        return b"\x0a\x00"
-    # Field 1, its length, then field 3. Every write has a new revision, and the library is slower.
-    number = write_varint(revision)
-    return b"\x0a%c\x18%b" % (1 + len(number), number)
+def _header(ids: bytes, revision: int, term: int) -> bytes:
+    """Encode `header`, the first field of every response. The library takes ten times as long, and
+    every write has a new revision.
+    """
+    out = BytesWriter()
+    append_field(out, 0x0A, 0)  # The size takes one byte, and is known below.
+    out.write(ids)
+    if revision:
+        append_field(out, 0x18, revision)
+    if term:
+        append_field(out, 0x20, term)
+    out[1] = len(out) - 2
+    return out.getvalue()
 
 
 @lru_cache(_CACHED_SIZES)
@@ -240,7 +232,7 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
             ops, response.responses = response.responses, []
             chunks = [header + write(response)]
             for op in ops:
-                inner = yield from _chunks(op, _nested_header(nested_revision(op)))
+                inner = yield from _chunks(op, _header(b"", nested_revision(op), 0))
                 chunks += _op_tags(type(op), sum(map(len, inner))), *inner
         case RangeResponse():
             kvs, response.kvs = response.kvs, []

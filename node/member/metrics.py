@@ -319,9 +319,9 @@ def _histogram(
 ) -> Metric:
     """Keys with equal labels are added up, and keys without labels (None) are left out."""
     rows: dict[tuple[tuple[str, str], ...], list[list[float]]] = {}
-    for key, row in durations.series.copy().items():
+    for key, series in durations.series.copy().items():
         if (labels := labels_of(key)) is not None:
-            rows.setdefault(tuple(labels.items()), []).append(row)
+            rows.setdefault(tuple(labels.items()), []).append([*series.counts, series.seconds])
     histogram = Metric(name, description, "histogram")
     bounds = [*map(str, durations.bounds), "+Inf"]
     for pairs, alike in rows.items():

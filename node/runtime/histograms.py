@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from typing import Any
 
@@ -33,23 +31,35 @@ def call_seconds() -> Histogram:
     return _histogram("grpc_server_handling_seconds", "RPC latency.", buckets)
 
 
+class Series:
+    """The number of durations in each bucket and above the last bound, and their sum."""
+
+    def __init__(self, buckets: int) -> None:
+        self.counts = [0] * (buckets + 1)
+        self.seconds = 0.0
+
+
 class Durations:
     """A histogram for the hot path, where a `Histogram` would cost several times as much.
 
-    Only one thread may call `observe`. `series` has, for each key, the number of durations in each
-    bucket, the number above the last bound, and their sum. `node/member/metrics.py` turns the keys
-    into labels.
+    Only one thread may call `observe`. `node/member/metrics.py` turns the keys into labels.
     """
 
     def __init__(self, start: float, count: int) -> None:
         """The `count` bounds double from `start` seconds."""
         self.bounds = doubling(start, count)
-        self.series: dict[Any, list[float]] = defaultdict(lambda: [0] * (count + 2))
+        self.series: dict[Any, Series] = {}
+        self._start = start
 
     def observe(self, key: Hashable, seconds: float) -> None:
-        row = self.series[key]
-        row[bisect_left(self.bounds, seconds)] += 1
-        row[-1] += seconds
+        series = self.series.get(key)
+        if series is None:
+            series = self.series[key] = Series(len(self.bounds))
+        bucket, bound = 0, self._start
+        while seconds > bound and bucket < len(self.bounds):
+            bucket, bound = bucket + 1, 2 * bound
+        series.counts[bucket] += 1
+        series.seconds += seconds
 
 
 @mypyc_attr(native_class=False)

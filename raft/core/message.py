@@ -23,7 +23,7 @@ from enum import IntEnum
 
 import msgspec
 
-from esker.raft.core.types import NONE, Entry, Snapshot
+from esker.raft.core.types import NONE, Entry, Natural, Snapshot
 
 
 class MessageType(IntEnum):
@@ -66,15 +66,15 @@ class Message(msgspec.Struct, array_like=True, kw_only=True):
     """
 
     type: int
-    to: int = NONE
-    sender: int = NONE
-    term: int = 0
-    log_term: int = 0
-    index: int = 0
+    to: Natural = NONE
+    sender: Natural = NONE
+    term: Natural = 0
+    log_term: Natural = 0
+    index: Natural = 0
     entries: list[Entry] = []
-    commit: int = 0
+    commit: Natural = 0
     snapshot: Snapshot | None = None
     reject: bool = False
-    reject_hint: int = 0
-    context: int = 0
+    reject_hint: Natural = 0
+    context: Natural = 0
     eager: bool = False

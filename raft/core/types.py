@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
 
 NONE = 0
 """The member ID that means "nobody", as in no vote or no known leader."""
+
+Natural = Annotated[int, msgspec.Meta(ge=0)]
+"""Decoding rejects a negative one."""
 
 
 class EntryType(IntEnum):
@@ -33,8 +36,8 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
     `gc=False` because a log holds very many entries, and none can be part of a reference cycle.
     """
 
-    term: int
-    index: int
+    term: Natural
+    index: Natural
     type: int = EntryType.NORMAL
     data: bytes = b""
 
@@ -90,8 +93,8 @@ class Snapshot(msgspec.Struct, array_like=True, frozen=True):
     `context` is opaque to Raft; see `StateMachine.snapshot_context`.
     """
 
-    index: int = 0
-    term: int = 0
+    index: Natural = 0
+    term: Natural = 0
     conf_state: ConfState = ConfState()
     context: bytes = b""
 

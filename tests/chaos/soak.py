@@ -1,7 +1,8 @@
-"""Checks that members do not grow under steady load: `python -m tests.chaos.soak --minutes 30`.
+"""Checks that nothing grows under steady load: `python -m tests.chaos.soak --minutes 30`.
 
-Every few seconds it samples each member's memory, descriptors, threads and disk usage, and the
-clients' latency. Meanwhile compactions, defragmentations, snapshots, leader changes and reconnects
+Every few seconds it samples the memory, descriptors, threads and disk usage of each member and of
+`backup run`, and the clients' latency.
+Meanwhile compactions, defragmentations, snapshots, leader changes and reconnects
 keep happening. At the end it checks the history as usual, and compares the last quarter's samples
 with the second quarter's.
 """
@@ -21,6 +22,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import mean, median
+from subprocess import Popen
 
 from esker.raft.wal.wal import RESERVE_BYTES, SEGMENT_BYTES
 from tests.chaos.arena import Arena
@@ -29,8 +31,8 @@ from tests.chaos.history import History, Operation
 from tests.chaos.load import Load
 from tests.chaos.run import settle
 from tests.chaos.verdict import Findings, judge
+from tests.cluster.backups import BackupProcess
 from tests.cluster.client import NO_RESPONSE, ApiError
-from tests.cluster.harness import Member
 
 SAMPLE_SECONDS = 5.0
 CHURN_SECONDS = 7.0
@@ -83,22 +85,25 @@ run of many hours could exceed that; `test_the_wal_does_not_fill_its_volume` is 
 """
 
 
-def sample(arena: Arena, start: float, operations: Sequence[Operation]) -> Sample:
+def sample(
+    arena: Arena, backup: BackupProcess, start: float, operations: Sequence[Operation]
+) -> Sample:
     """Measure the members now, and summarize the latency of `operations`."""
     spans = sorted((each.returned - each.called) / 1e6 for each in operations if each.returned)
     p99 = spans[int(len(spans) * 0.99)] if spans else 0.0
     found = Sample(time.monotonic() - start, len(spans), median(spans) if spans else 0.0, p99)
     for member in arena.cluster:
-        found.members[member.name] = measure(member)
+        found.members[member.name] = measure(member.process, member.data_dir)
+    found.members["backup"] = measure(backup.process, None)
     return found
 
 
-def measure(member: Member) -> dict[str, int]:
-    assert member.process is not None and member.running, f"{member.name} has ended"
-    proc = Path(f"/proc/{member.process.pid}")
+def measure(process: Popen, data_dir: Path | None) -> dict[str, int]:
+    assert process.poll() is None, f"{process} has ended"
+    proc = Path(f"/proc/{process.pid}")
     status = dict(row.split(":", 1) for row in (proc / "status").read_text().splitlines())
     blocks = {"disk": 0, "wal": 0}
-    for folder, _, names in os.walk(member.data_dir):
+    for folder, _, names in os.walk(data_dir) if data_dir else ():
         kind = "wal" if os.path.basename(folder) == "wal" else "disk"
         for name in names:
             try:
@@ -124,7 +129,9 @@ def soak(minutes: float, seed: int, rate: float, root: Path) -> tuple[list[Sampl
         arena.watched_revision = lambda: max(1, load.watched_revision() - KEPT_REVISIONS)
         load.start()
         try:
-            samples = _watch(arena, load, minutes * 60, random.Random(f"{seed} churn"))
+            at, flag = arena.cluster.endpoints, "--snapshot-interval=5m"
+            with BackupProcess(root / "backup", at, root / "backup.log", flag) as backup:
+                samples = _watch(arena, backup, load, minutes * 60, random.Random(f"{seed} churn"))
             load.stop_writing()
             settle(load, history)
         finally:
@@ -134,7 +141,9 @@ def soak(minutes: float, seed: int, rate: float, root: Path) -> tuple[list[Sampl
     return samples, judge(history)
 
 
-def _watch(arena: Arena, load: Load, seconds: float, chance: random.Random) -> list[Sample]:
+def _watch(
+    arena: Arena, backup: BackupProcess, load: Load, seconds: float, chance: random.Random
+) -> list[Sample]:
     start = time.monotonic()
     samples: list[Sample] = []
     taken = 0
@@ -143,7 +152,7 @@ def _watch(arena: Arena, load: Load, seconds: float, chance: random.Random) -> l
         time.sleep(SAMPLE_SECONDS)
         operations = load.history.operations[taken:]
         taken += len(operations)
-        samples.append(sample(arena, start, operations))
+        samples.append(sample(arena, backup, start, operations))
         # This process also relays the peer traffic. A full collection would scan the whole history
         # and stall every link for seconds, which causes elections.
         gc.freeze()

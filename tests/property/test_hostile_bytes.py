@@ -231,8 +231,8 @@ class Line:
     def is_closing(self) -> bool:
         return False
 
-    def write(self, data: bytes) -> None:
-        self.said += data
+    def writelines(self, pieces: list[bytes]) -> None:
+        self.said += b"".join(pieces)
 
     async def drain(self) -> None:
         """Return immediately."""

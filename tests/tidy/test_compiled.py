@@ -36,5 +36,5 @@ def test_an_unsafe_suspension_is_found(source: str) -> None:
 
 
 def test_compiled_code_does_not_suspend_while_handling_an_exception() -> None:
-    sources = {name: (ROOT / name).read_text() for name in MODULES}
+    sources = {name: (ROOT / "esker" / name).read_text() for name in MODULES}
     assert [(name, line) for name in sources for line in unsafe_suspensions(sources[name])] == []
