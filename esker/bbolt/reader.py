@@ -18,6 +18,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import chain, product
+from operator import attrgetter
 from typing import IO, NamedTuple, Protocol
 
 import msgspec
@@ -164,7 +165,7 @@ class BboltFile:
 
     def rows(self, bucket: bytes) -> Iterator[Row]:
         """Yield a bucket's rows in key order; none if the bucket does not exist."""
-        return chain.from_iterable(leaf.rows for leaf in self.leaves(bucket))
+        return chain.from_iterable(map(attrgetter("rows"), self.leaves(bucket)))
 
     def last_key(self, bucket: bytes) -> bytes:
         """Return a bucket's highest key without a scan, or nothing if the bucket is empty."""
