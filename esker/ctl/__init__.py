@@ -1,6 +1,7 @@
 """`eskerctl`: etcdctl's commands and esker's own, on top of `esker.client`.
 
-__main__   the entry point, and errors as messages and exit codes
+__main__   the entry point
+cli        the list of commands, and errors as messages and exit codes
 commands/  one module per command group
 views/     output that is long or shared
 ui/        the web console for etcd or a file

@@ -32,7 +32,7 @@ def environment(**extra: str) -> dict[str, str]:
 _FORKS = multiprocessing.get_context("forkserver")
 """Importing eskerctl takes ten times as long as most commands, so a server does that once."""
 _FORKS.set_forkserver_preload(
-    [__name__, "esker.ctl.__main__"]
+    [__name__, "esker.ctl.cli"]
     + [f"esker.ctl.commands.{name}" for name in ("auth", "backup", "doctor", "snapshot", "space")]
 )
 

@@ -17,7 +17,7 @@ import pytest
 from esker.backup.catalog import Catalog
 from esker.backup.errors import BackupError
 from esker.client import Client
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from tests.cluster.client import b64, prefix_end
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, Done, all_of

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import heapq
 import logging
 import os
@@ -12,7 +13,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import islice
 from typing import NoReturn
@@ -88,6 +89,8 @@ _OLD_AUTH = click.option(
     "--old-auth", is_flag=True, help="accept users and roles that have been changed since"
 )
 
+_M_ARENA_MAX = -8
+
 
 @click.group("backup", cls=Group)
 def backup() -> None:
@@ -120,6 +123,7 @@ def run(
     destination = open_destination(single_arg(args, "backup run expects a destination"))
     if min(snapshot_interval, retention) < 1:
         fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
+    share_one_heap()
     client, status = new_client(no_deadline=True), Status()
     if listen_metrics:
         _serve_metrics(listen_metrics, status)
@@ -132,6 +136,14 @@ def run(
     signal.signal(signal.SIGTERM, _stop)
     timeout = client.settings.timeout or PROBE_SECONDS
     Shipper(client.with_options(timeout=timeout), destination, status).run()
+
+
+def share_one_heap() -> None:
+    """glibc gives threads heaps of their own, and each keeps what a snapshot once needed there.
+    That more than doubles the memory of a backup. Call this before any thread starts.
+    """
+    with suppress(AttributeError):  # Only glibc has this.
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def _stop(*_: object) -> NoReturn:

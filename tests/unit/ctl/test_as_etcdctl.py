@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from tests.cluster.etcd_programs import REFERENCE, REWRITE, needs_reference
 from tests.cluster.harness import ROOT, Cluster
 from tests.unit.ctl.transcripts import Invocation, Program, Result, Session, Step, parse

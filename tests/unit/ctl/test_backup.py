@@ -35,7 +35,7 @@ from esker.backup.keeper import delete_expired
 from esker.backup.rebuild import Tail, keys_at, snapshot_auth, snapshot_revisions
 from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.mvcc.revision import row_key
 from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import reader

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import errno
 import math
+import platform
+import subprocess
+import sys
 import tempfile
 import tracemalloc
 from collections.abc import Callable
@@ -229,3 +232,20 @@ def test_the_keys_are_not_held_in_memory() -> None:
             assert tracemalloc.get_traced_memory()[1] < 2_500_000
         finally:
             tracemalloc.stop()
+
+
+IN_A_THREAD = """
+import ctypes, threading
+from esker.ctl.commands.backup import share_one_heap
+share_one_heap()
+thread = threading.Thread(target=bytearray, args=[10_000])
+thread.start()
+thread.join()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have no arenas")
+def test_threads_get_no_heap_of_their_own() -> None:
+    done = subprocess.run([sys.executable, "-c", IN_A_THREAD], capture_output=True, check=True)
+    assert done.stderr.count(b"Arena") == 1

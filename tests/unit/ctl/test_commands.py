@@ -15,7 +15,7 @@ from unittest.mock import Mock
 import pytest
 
 from esker.client.errors import error_of
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.ctl.commands.quota import parse_size
 from tests.unit.ctl.fake_cluster import respond_with
 

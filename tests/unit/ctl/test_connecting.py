@@ -11,7 +11,7 @@ from itertools import repeat
 import pytest
 
 from esker.client import Event, EventType, KeyValue, Settings
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.ctl.load import Measured, Plan, put_all
 from esker.node.api.messages import (
     Member,

@@ -14,7 +14,7 @@ import pytest
 
 from esker.client import Compacted, Settings, Unimplemented, Unreachable
 from esker.client.probes import certificate_expiry
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from tests.cluster.certificates import Authority
 from tests.unit.ctl.fake_cluster import respond_with
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 import pytest
 
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.ctl.options import BAD_ARGUMENTS, Duration, setting
 from esker.ctl.output import (
     field_lines,

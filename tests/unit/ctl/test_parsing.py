@@ -11,7 +11,7 @@ import click
 import pytest
 
 from esker.client.op import Condition
-from esker.ctl.__main__ import cli, run
+from esker.ctl.cli import cli, run
 from esker.ctl.commands.kv import parse_request, txn
 from esker.ctl.options import Failure
 from esker.ctl.parsing import command_first
@@ -67,7 +67,7 @@ def test_help_lists_own_options_first(capsys: pytest.CaptureFixture[str]) -> Non
 
 @pytest.mark.parametrize(("argument", "modules"), [("get", ["kv"]), ("--help", [])])
 def test_a_command_loads_little_else(argument: str, modules: list[str]) -> None:
-    code = f"import sys, esker.ctl.__main__ as m; m.run(['{argument}']); print(*sys.modules)"
+    code = f"import sys, esker.ctl.cli as m; m.run(['{argument}']); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     loaded = done.stdout.split()
     assert [name.rpartition(".")[2] for name in loaded if ".commands." in name] == modules

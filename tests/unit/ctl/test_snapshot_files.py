@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.snapshots.restored_member import RestoredMember
 from tests.etcd_snapshots import HASH_KV, in_lmdb_format, unpack
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from esker.bbolt.writer import BboltWriter
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.mvcc.revision import row_key
 from esker.node.codec.protobuf import writer
 from esker.node.files.etcd_files.rows import EtcdKeyValue

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from tests.etcd_snapshots import STORIES, in_lmdb_format, unpack
 from tests.unit.analyzer.story import Story
 from tests.unit.ctl.fake_cluster import respond_with

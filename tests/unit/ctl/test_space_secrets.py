@@ -16,7 +16,7 @@ import yaml
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.objects.cbor import CBOR_MAGIC
 from esker.objects.describe import describe
 from tests.examples import examples

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import click
 import pytest
 
-from esker.ctl.__main__ import cli
+from esker.ctl.cli import cli
 from esker.ctl.options import global_options
 from tests.cluster.etcdctl import documented_flags
 from tests.cluster.harness import ROOT

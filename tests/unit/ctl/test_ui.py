@@ -16,7 +16,7 @@ import pytest
 from yarl import URL
 
 from esker.client import PermissionDenied, Unimplemented, connect_blocking, rpcs
-from esker.ctl.__main__ import run
+from esker.ctl.cli import run
 from esker.ctl.options import Failure
 from esker.ctl.output import b64
 from esker.ctl.ui.cluster import ClusterSource
