@@ -24,7 +24,7 @@ from librt.strings import BytesWriter, write_i64_be, write_u32_be
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.mvcc.revision import is_tombstone, main_of
-from esker.mvcc.varint import append_field, write_varint
+from esker.mvcc.varint import append_field, append_number, write_varint
 
 _HEAD: Final = struct.Struct(">qqqBIBB")
 HEAD_BYTES: Final = 31
@@ -56,11 +56,10 @@ def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
     out.append(len(tail))
     append_field(out, 0x0A, len(key))
     out.write(key)
-    append_field(out, 0x10, create_revision)
-    append_field(out, 0x18, mod_revision)
-    append_field(out, 0x20, version)
-    if value:
-        append_field(out, 0x2A, len(value))
+    append_number(out, 0x10, create_revision)
+    append_number(out, 0x18, mod_revision)
+    append_number(out, 0x20, version)
+    append_number(out, 0x2A, len(value))
     out[_GAP_AT] = len(out) - start - len(key)
     return out.getvalue() + value + tail
 
@@ -123,6 +122,12 @@ def join_puts(rows: list[bytes]) -> bytes:
         append_field(out, 0x12, len(row) - HEAD_BYTES)
         out.write(row[HEAD_BYTES:])
     return out.getvalue()
+
+
+def encode_pair(kv: KeyValue) -> bytes:
+    """Return a pair as an `mvccpb.KeyValue`."""
+    row = encode_put(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+    return row[HEAD_BYTES:]
 
 
 def _invalid(kind: str, row: bytes) -> CorruptionError:

@@ -21,6 +21,12 @@ def append_field(out: BytesWriter, tag: int, value: int) -> None:
     append_varint(out, value)
 
 
+def append_number(out: BytesWriter, tag: int, value: int) -> None:
+    """Like `append_field`, but leave out a zero, which is the default."""
+    if value:
+        append_field(out, tag, value)
+
+
 def write_varint(value: int) -> bytes:
     out = BytesWriter()
     append_varint(out, value)

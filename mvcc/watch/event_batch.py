@@ -36,6 +36,8 @@ class EventBatch:
     - `_prev_kv_ranges`: the matched ranges that have a `prev_kv` watcher. `_unread`: the positions
       of their events whose previous values are still to be read.
     - `_complete`: by position, the event with its previous value, and their combined size.
+    - `_shares`: the notices by range and by what a watcher wants of it. Most watchers want the same
+      as the one before, `_last_share`.
     - `_recipients`: matching watchers that `next_recipients` has yet to return; None before its
       first call.
     """
@@ -52,7 +54,10 @@ class EventBatch:
         self._prev_kv_ranges: set[WatchedRange] = set()
         self._unread: deque[int] = deque()
         self._complete: dict[int, tuple[Event, int]] = {}
-        self._shares: dict[tuple[WatchedRange, int, bool, bool, bool], Notice | None] = {}
+        self._shares: dict[tuple[WatchedRange, int], Notice | None] = {}
+        self._last_range: WatchedRange | None = None
+        self._last_wish = 0
+        self._last_share: Notice | None = None
         self._notices: dict[tuple[bool, tuple[int, ...]], Notice] = {}
         self._recipients: list[tuple[WatchedRange, Watcher]] | None = None
 
@@ -138,10 +143,13 @@ class EventBatch:
     def share(self, watched: WatchedRange, watcher: Watcher) -> Notice | None:
         """Return the shared notice for a watcher of this range, or None if it wants no event."""
         start = watcher.min_rev if watcher.min_rev > self.start else self.start
-        share_key = watched, start, watcher.no_put, watcher.no_delete, watcher.prev_kv
-        if share_key not in self._shares:
-            self._shares[share_key] = self._new_share(watched, start, watcher)
-        return self._shares[share_key]
+        wish = start * 8 + watcher.no_put * 4 + watcher.no_delete * 2 + watcher.prev_kv
+        if watched is not self._last_range or wish != self._last_wish:
+            if (watched, wish) not in self._shares:
+                self._shares[watched, wish] = self._new_share(watched, start, watcher)
+            self._last_range, self._last_wish = watched, wish
+            self._last_share = self._shares[watched, wish]
+        return self._last_share
 
     def _new_share(self, watched: WatchedRange, start: int, watcher: Watcher) -> Notice | None:
         events, end = self._events, self.end

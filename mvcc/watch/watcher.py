@@ -11,9 +11,10 @@ wait for it to drain and then replay what they missed from history.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from enum import IntEnum
 from operator import attrgetter
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from msgspec.structs import replace
 
@@ -46,7 +47,8 @@ class Meter(Protocol):
         """Reserve `size` bytes when they become available, then call `granted`."""
 
 
-class Limits(NamedTuple):
+@dataclass(frozen=True)
+class Limits:
     """Bounds on the memory that watches use and on their work per loop iteration.
 
     - `queue_bytes`: a stream's queue is full at this many bytes of events; the last notice may

@@ -12,13 +12,12 @@ from functools import cache, lru_cache
 from typing import Any, Final
 
 from librt.strings import BytesWriter
-from msgspec.structs import asdict
 
 from esker.mvcc import kv
 from esker.mvcc.pairs import StoredPairs, kv_slices
-from esker.mvcc.record import join_puts
+from esker.mvcc.record import encode_pair, join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
-from esker.mvcc.varint import append_field, write_varint
+from esker.mvcc.varint import append_field, append_number, write_varint
 from esker.node.api.fields import fields_of, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
@@ -30,7 +29,6 @@ from esker.node.api.messages import (
     TxnResponse,
     WatchResponse,
 )
-from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.dicts import nested_revision
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.long_responses import (
@@ -43,13 +41,11 @@ from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, LENGTH_DELIMITED, reader
 
 _CACHED_SIZES: Final = 4096
-_CACHED_WATCH_IDS: Final = 4096
-"""Clients count their watchers from 0 on every stream, so the same IDs keep coming back."""
 
 
 def prefix(size: int) -> bytes:
     """Return the five-byte prefix of an uncompressed gRPC message."""
-    return b"\0" + size.to_bytes(4)
+    return size.to_bytes(5)
 
 
 class ProtobufCodec:
@@ -114,7 +110,7 @@ class ProtobufCodec:
     def frame_in_chunks(self, response: kv.WatchMessage) -> list[bytes]:
         """Frame a large watch response without copying its events."""
         assert response.notice is not None
-        head = self._header(response.revision) + _addressee(response.watch_id, response.fragment)
+        head = self._before_events(response)
         chunks = _events.chunks(response.notice)
         return [prefix(len(head) + sum(map(len, chunks))) + head, *chunks]
 
@@ -132,26 +128,27 @@ class ProtobufCodec:
         notice = response.notice
         if notice is None:
             return self._header(response.revision) + writer(WatchResponse)(response)
-        around: tuple[bytes, bytes] | None = notice.encoded.get("protobuf header and events")
-        if around is None:
-            around = self._header(response.revision), _events.encoded(notice)
-            notice.encoded["protobuf header and events"] = around
-        return _addressee(response.watch_id, response.fragment).join(around)
+        return self._before_events(response) + _events.encoded(notice)
 
-
-@lru_cache(_CACHED_WATCH_IDS)
-def _addressee(watch_id: int, fragment: bool) -> bytes:
-    """Encode the only fields that a response with events has besides them and the header."""
-    return writer(WatchResponse)(WatchResponse(0, watch_id=watch_id, fragment=fragment))
+    def _before_events(self, response: kv.WatchMessage) -> bytes:
+        """Encode the only other fields of a response with events."""
+        out = BytesWriter()
+        _append_header(out, self._ids, response.revision, self._term())
+        append_number(out, 0x10, response.watch_id)
+        append_number(out, 0x38, int(response.fragment))
+        return out.getvalue()
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:
-    listed = [
-        {"type": kind, "kv": asdict(pair), "prev_kv": previous and asdict(previous)}
-        for kind, pair, previous in events
-    ]
-    encoded: bytes = protobuf_class(WatchResponse)(events=listed).SerializeToString()
-    return encoded
+    parts: list[bytes] = []
+    for event in events:
+        body = b"\x08\x01" if event.type == kv.EventType.DELETE else b""
+        for number, pair in ((2, event.kv), (3, event.prev_kv)):
+            if pair is not None:
+                encoded = encode_pair(pair)
+                body += _tag(number, len(encoded)) + encoded
+        parts += _tag(11, len(body)), body
+    return b"".join(parts)
 
 
 _events = EventEncoder("protobuf", _encode_events)
@@ -198,18 +195,20 @@ def _joiner(response: type) -> Callable[[Any], bytes]:
 
 
 def _header(ids: bytes, revision: int, term: int) -> bytes:
-    """Encode `header`, the first field of every response. The library takes ten times as long, and
-    every write has a new revision.
-    """
     out = BytesWriter()
+    _append_header(out, ids, revision, term)
+    return out.getvalue()
+
+
+def _append_header(out: BytesWriter, ids: bytes, revision: int, term: int) -> None:
+    """Begin a response with `header`. The library takes ten times as long, and every write has a
+    new revision.
+    """
     append_field(out, 0x0A, 0)  # The size takes one byte, and is known below.
     out.write(ids)
-    if revision:
-        append_field(out, 0x18, revision)
-    if term:
-        append_field(out, 0x20, term)
+    append_number(out, 0x18, revision)
+    append_number(out, 0x20, term)
     out[1] = len(out) - 2
-    return out.getvalue()
 
 
 @lru_cache(_CACHED_SIZES)
@@ -220,8 +219,10 @@ def _op_tags(kind: type, size: int) -> bytes:
 
 
 def _tag(number: int, size: int) -> bytes:
-    """Encode the start of a length-delimited field."""
-    return write_varint(number << 3 | LENGTH_DELIMITED) + write_varint(size)
+    """Encode the start of a length-delimited field, whose number is below 16."""
+    out = BytesWriter()
+    append_field(out, number << 3 | LENGTH_DELIMITED, size)
+    return out.getvalue()
 
 
 def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
