@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import threading
 from base64 import b64decode
 from collections import deque
 from collections.abc import Callable
@@ -44,12 +45,21 @@ WAITING = "the member is waiting, and serves no clients; its log says why"
 
 PING_SECONDS_MIN = 6.0
 """etcd closes a connection that pings more often than every 5 s (`--grpc-keepalive-min-time`)."""
-_READ_BYTES = 256 << 10
-_CALLS_PER_WRITE = 16
+_CALLS_PER_WRITE = 24
 """The server can start on these while the client prepares the next ones."""
 _PREFIX = Struct(">xI")
 """A message starts with a compression flag, which we never allow, and its length."""
 _HEADERS_OK, _TRAILERS_OK = object(), object()
+
+
+class _Reads(threading.local):
+    """A thread's connections share one buffer. Otherwise asyncio allocates one for every read."""
+
+    def __init__(self) -> None:
+        self.buffer = memoryview(bytearray(256 << 10))
+
+
+_reads = _Reads()
 
 
 class Inbox:
@@ -250,7 +260,6 @@ class Connection(asyncio.BufferedProtocol):
         self._authority = f"{host}:{address.port}".encode()
         self._transport: asyncio.Transport
         self._streams: dict[int, Stream] = {}
-        self._buffer = memoryview(bytearray(_READ_BYTES))
         self._greeting = b""
         self._unflushed = 0
         self._alarm: asyncio.TimerHandle | None = None
@@ -460,12 +469,11 @@ class Connection(asyncio.BufferedProtocol):
         self.closed.set_result(None)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Otherwise asyncio allocates this much for every read."""
-        return self._buffer
+        return _reads.buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         self._heard_at = self.loop.time()
-        http2, streams, data = self.http2, self._streams, bytes(self._buffer[:nbytes])
+        http2, streams, data = self.http2, self._streams, bytes(_reads.buffer[:nbytes])
         if http2.last_id < 0:
             self._greeting = (self._greeting + data)[:16]
             if problem := _not_http2(self._greeting):

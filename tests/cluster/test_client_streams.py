@@ -18,6 +18,7 @@ from tests.cluster.harness import Member
 
 pytestmark = on_each_server
 PATIENCE = {"timeout": 30, "retry_timeout": 60}
+READ_A = m.Permission(key=b"a")
 
 
 @pytest.fixture
@@ -109,3 +110,28 @@ async def test_renewals_share_a_stream(kv: Client) -> None:
         )
         assert [each.TTL for each in responses] == [*range(600, 650), 0]
         assert streams_started(kv) == before + 1
+
+
+async def test_a_denied_watch_and_a_new_token_leave_the_other_watches_alone(member: Member) -> None:
+    async with esker.connect(member.endpoint, user="root", password="secret", **PATIENCE) as root:
+        for rpc, request in [
+            (rpcs.USER_ADD, m.AuthUserAddRequest("root", "secret")),
+            (rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("root", "root")),
+            (rpcs.USER_ADD, m.AuthUserAddRequest("app", "secret")),
+            (rpcs.ROLE_ADD, m.AuthRoleAddRequest("app")),
+            (rpcs.ROLE_GRANT_PERMISSION, m.AuthRoleGrantPermissionRequest("app", READ_A)),
+            (rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("app", "app")),
+            (rpcs.AUTH_ENABLE, None),
+        ]:
+            await root.call(rpc, request)
+        async with (
+            esker.connect(member.endpoint, user="app", password="secret", **PATIENCE) as app,
+            app.watch("a") as old,
+        ):
+            with pytest.raises(client.PermissionDenied):
+                await anext(app.watch("b"))
+            same = m.AuthUserChangePasswordRequest("app", "secret")
+            await root.call(rpcs.USER_CHANGE_PASSWORD, same)
+            async with app.watch("a") as new:
+                await root.put("a", "1")
+                assert await anext(old) == await anext(new)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 from h2.config import H2Configuration
@@ -15,6 +15,7 @@ from hpack import Encoder
 
 from esker import client
 from esker.client import Settings, connect
+from esker.node.http2.frames import ErrorCode, go_away
 
 
 @asynccontextmanager
@@ -99,6 +100,18 @@ async def test_only_a_refused_stream_is_known_to_have_had_no_effect(code, expect
     async with serving(react) as endpoint, connect(endpoint, retry_timeout=0) as kv:
         with pytest.raises(expected, match="reset the stream"):
             await kv.put("a", "b")
+
+
+async def test_a_refusal_in_place_of_settings_gives_its_reason() -> None:
+    async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(go_away(0, ErrorCode.NO_ERROR, "too many client connections"))
+        with closing(writer), suppress(ConnectionError):
+            await reader.read()
+
+    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
+        async with connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as kv:
+            with pytest.raises(client.Unreachable, match="too many client connections"):
+                await kv.put("a", "b")
 
 
 async def test_too_many_pings_is_named_and_doubles_the_interval(
