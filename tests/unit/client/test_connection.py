@@ -108,10 +108,10 @@ async def test_a_refusal_in_place_of_settings_gives_its_reason() -> None:
         with closing(writer), suppress(ConnectionError):
             await reader.read()
 
-    async with await asyncio.start_server(refuse, "127.0.0.1", 0) as server:
-        async with connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as kv:
-            with pytest.raises(client.Unreachable, match="too many client connections"):
-                await kv.put("a", "b")
+    server = await asyncio.start_server(refuse, "127.0.0.1", 0)
+    async with server, connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") as kv:
+        with pytest.raises(client.Unreachable, match="too many client connections"):
+            await kv.put("a", "b")
 
 
 async def test_too_many_pings_is_named_and_doubles_the_interval(
