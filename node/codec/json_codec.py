@@ -7,7 +7,8 @@ converted by `dicts` and encoded by msgspec, in slices if they are long.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -15,7 +16,7 @@ from msgspec import Raw
 
 from esker.mvcc import kv
 from esker.mvcc.pairs import kv_slices
-from esker.node.api.fields import Field, FieldKind, has_header
+from esker.node.api.fields import Field, FieldKind, fields_of, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
     RangeResponse,
@@ -49,16 +50,39 @@ def _scalar_converter(field: Field) -> Convert | None:
     return None
 
 
-_dicts = DictConverters(_scalar_converter)
-_encode = msgspec.json.Encoder().encode
-_header_to_dict = _dicts.get(ResponseHeader)
-_kv_to_dict = _dicts.get(kv.KeyValue)
+_JsonKeyValue: Final[Any] = msgspec.defstruct(
+    "KeyValue",
+    [(f.name, Any, None) for f in sorted(fields_of(kv.KeyValue), key=attrgetter("number"))],
+    omit_defaults=True,
+    gc=False,
+)
 
-_PLACEHOLDER: Final = kv.KeyValue(Raw(b"\0"))
-_PLACEHOLDER_JSON: Final = _encode(_kv_to_dict(_PLACEHOLDER))
-"""Stands in for a list of key-values that is encoded later. Valid JSON never contains a zero byte,
-so it cannot match anything else in a response.
-"""
+
+def _kv_to_json(pair: kv.KeyValue) -> Any:
+    """The general converter would add a sixth to the CPU time of a list."""
+    created, modified, version, lease = (
+        pair.create_revision,
+        pair.mod_revision,
+        pair.version,
+        pair.lease,
+    )
+    return _JsonKeyValue(
+        pair.key or None,
+        str(created) if created else None,
+        str(modified) if modified else None,
+        str(version) if version else None,
+        pair.value or None,
+        str(lease) if lease else None,
+    )
+
+
+_dicts: Final = DictConverters(_scalar_converter, {kv.KeyValue: _kv_to_json})
+_encode: Final = msgspec.json.Encoder().encode
+_header_to_dict: Final = _dicts.get(ResponseHeader)
+
+_PLACEHOLDER: Final = kv.KeyValue(b"", version=-1)
+_PLACEHOLDER_JSON: Final = _encode(_kv_to_json(_PLACEHOLDER))
+"""Stands in for a list of key-values that is encoded later. No real one has that version."""
 
 
 def decoder(request: type, values_max: int = VALUES_MAX) -> Callable[[bytes], Any]:
@@ -130,14 +154,18 @@ class JsonCodec:
         return [self.framer(kv.WatchMessage)(response)]
 
     def _header(self, revision: int) -> dict[str, Any]:
-        header = ResponseHeader(self._cluster_id, self._member_id, revision, self._term())
-        return _header_to_dict(header)
+        return _header_of(self._cluster_id, self._member_id, revision, self._term())
 
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
         head = _encode(_dicts.get(WatchResponse)(response, self._header(response.revision)))
         if response.notice is None:
             return head
         return b'%b,"events":[%b]}' % (head[:-1], _events.encoded(response.notice))
+
+
+@lru_cache(1)
+def _header_of(cluster_id: int, member_id: int, revision: int, term: int) -> dict[str, Any]:
+    return _header_to_dict(ResponseHeader(cluster_id, member_id, revision, term))
 
 
 def _encode_events(events: Sequence[kv.Event]) -> bytes:
@@ -158,7 +186,7 @@ def _chunks(encode: Callable[[Any], bytes], response: Any) -> Iterator[bytes]:
     for kvs, tail in zip(lists, tails, strict=True):
         comma = b""
         for part in kv_slices(kvs):
-            yield comma + _encode(list(map(_kv_to_dict, part)))[1:-1]
+            yield comma + _encode(list(map(_kv_to_json, part)))[1:-1]
             comma = b","
         yield tail
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import re
 from decimal import Decimal
-from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -26,6 +25,8 @@ _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?").f
 _NUMBER_LENGTH_MAX: Final = 64
 _TO_STANDARD_BASE64: Final = str.maketrans("-_", "+/")
 
+_BYTES: Final = FieldKind.BYTES
+_MESSAGE: Final = FieldKind.MESSAGE
 _parse: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 _convert: Final = msgspec.convert
 
@@ -55,6 +56,9 @@ class _FieldReader:
         self._repeated = field.repeated
         self._kind = field.kind
         self._of = field.of
+        self._names: dict[str, int] = {}
+        if field.kind is FieldKind.ENUM:
+            self._names = {member.name: member.value for member in field.of}
         self._low, self._high = BOUNDS.get(field.kind, (0, 0))
 
     def read(self, value: object) -> object:
@@ -66,14 +70,14 @@ class _FieldReader:
 
     def _item(self, value: object) -> object:
         kind = self._kind
-        if kind is FieldKind.BYTES and isinstance(value, str):
+        if kind is _BYTES and isinstance(value, str):
             return self._bytes(value)
-        if kind is FieldKind.MESSAGE:
+        if kind is _MESSAGE:
             return _read_message(value, self._of)
-        if kind is FieldKind.ENUM and isinstance(value, str):
-            if value not in self._of.__members__:
+        if self._names and isinstance(value, str):
+            if value not in self._names:
                 raise MalformedMessage(f"unknown value {value!r} of enum field {self.name}")
-            return int(self._of[value])
+            return self._names[value]
         if self._high:
             return self._number(value)
         if (kind is FieldKind.BOOL and isinstance(value, bool)) or (
@@ -105,17 +109,20 @@ class _FieldReader:
             raise MalformedMessage(f"bad base64 in {self.name}") from None
 
 
-@cache
-def _readers(message: Any) -> dict[str, _FieldReader]:
-    """Return the reader of each field, under both of its names."""
+_readers: Final[dict[type, dict[str, _FieldReader]]] = {}
+"""The reader of each field of each message, under both of its names."""
+
+
+def _new_readers(message: Any) -> dict[str, _FieldReader]:
     readers = {field.name: _FieldReader(field) for field in fields_of(message)}
-    return {camel_case(name): reader for name, reader in readers.items()} | readers
+    _readers[message] = {camel_case(name): reader for name, reader in readers.items()} | readers
+    return _readers[message]
 
 
 def _read_message(value: object, message: Any) -> Any:
     if not isinstance(value, dict):
         raise MalformedMessage(f"expected an object of {message.__name__}")
-    readers = _readers(message)
+    readers = _readers.get(message) or _new_readers(message)
     values: dict[str, object] = {}
     oneof_set = False
     for name, item in value.items():

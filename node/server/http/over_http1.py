@@ -75,7 +75,7 @@ def _ignoring_authority(
 class _Sent(web.StreamResponse):
     """Tells aiohttp that the response has been written, and whether to keep the connection.
 
-    Writing a `web.Response` instead would add a quarter to the CPU time of a get.
+    Writing a `web.Response` instead would add a fifth to the CPU time of a get.
     """
 
     def __init__(self, *, keep_alive: bool) -> None:
