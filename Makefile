@@ -83,10 +83,9 @@ chaos: $(READY) ## five minutes of faults against three real members; report in 
 soak: $(READY) ## 30 minutes of steady load; memory, descriptors, disk and latency must stay flat
 	$(BIN)/python -m tests.chaos.soak --minutes 30
 
-bench: $(READY) ## run all benchmarks; some need etcd and KUBE_APISERVER
-	for file in tests/bench/bench_*.py; do \
-		$(BIN)/python -m tests.bench.$$(basename $$file .py) || exit 1; \
-	done
+bench: $(READY) ## every feature through every interface, beside the programs in ETCD_BIN
+	$(BIN)/python -m pip install --quiet aetcd
+	$(BIN)/python -m tests.bench
 
 site: $(READY) ## build the documentation in build/site and check its links
 	$(INSTALL) '.[docs]'

@@ -70,6 +70,7 @@ nav:
       - index.md
       - tutorial.md
       - esker-or-etcd.md
+      - benchmark.md
       - tested.md
       - client.md
   - Migrate:

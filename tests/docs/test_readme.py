@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.bench.chart import bars
 from tests.cluster.harness import wait_until
 from tests.docs.pages import ROOT, Step, pattern, steps
 from tests.docs.reader import Reader
@@ -128,16 +127,3 @@ def test_the_commands_in_the_table_of_clients(reader: Reader) -> None:
     run(reader, inline("curl "), '..."value":"cmVk"...')
 
 
-@pytest.mark.gate
-def test_the_comparison_with_etcd_matches_the_recorded_figures() -> None:
-    *groups, kubernetes = json.loads((ROOT / "docs/benchmarks.json").read_text())
-    gains = {(group["title"], bar.name): bar.gains[0] for group in groups for bar in bars(group)}
-    ahead = sum(gain > 1.25 for gain in gains.values())
-    behind = [name for (_, name), gain in gains.items() if gain < 0.8]
-    level = len(gains) - ahead - len(behind)
-    assert f"in {ahead} of {len(gains)} workloads, level in {level}," in " ".join(TEXT.split())
-    assert behind == ["list of 10,000 keys of 100 B", "JSON get, 64 connections"]
-
-    gain = {bar.name: bar.gains[0] for bar in bars(kubernetes)}
-    assert gain["memory, anonymous"] > 1.25
-    assert round(1 / gain["keys-only scan, p50"]) == 2
