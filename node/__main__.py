@@ -24,7 +24,7 @@ from esker.node.identity.start import Memory, Restart
 from esker.node.member.lifecycle import run_member
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
-from esker.node.runtime import logs
+from esker.node.runtime import interpreter, logs
 from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
@@ -86,6 +86,7 @@ def _print(text: str) -> None:
 
 def run(config: NodeConfig, hit: Hit) -> int:
     """Run a member until it gets a signal or fails. Return the exit status."""
+    interpreter.tune()
     try:
         prepare_process()
     except LimitTooLow as error:

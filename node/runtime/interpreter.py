@@ -4,9 +4,11 @@ environment for child interpreters.
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import os
 import sys
+from contextlib import suppress
 from importlib.resources import files
 from pathlib import Path
 
@@ -23,17 +25,30 @@ SWITCH_SECONDS = 0.001
 GIL at every poll, so with the default of 5 ms it would run only 200 times a second while a thread
 computes a hash.
 """
+_M_ARENA_MAX = -8
+
+
+def share_one_heap() -> None:
+    """glibc gives threads heaps of their own, and each keeps what a snapshot once needed there.
+    That can double the memory of a process. Call this before any thread starts.
+    """
+    with suppress(AttributeError):  # Only glibc has this.
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+def tune() -> None:
+    """Call this first in a member: frequent collections would slow down its start too."""
+    share_one_heap()
+    gc.set_threshold(*GC_THRESHOLDS)
+    sys.setswitchinterval(SWITCH_SECONDS)
 
 
 def settle() -> None:
-    """Apply the tuning. Call once, after the member is built.
+    """Call this once the member is built, so that its objects are never scanned again.
 
-    Existing objects are frozen and never scanned again. A little garbage is frozen with them;
-    collecting it first would add 5% to the startup time.
+    A little garbage is frozen with them; collecting it first would add 5% to the startup time.
     """
     gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
-    sys.setswitchinterval(SWITCH_SECONDS)
 
 
 def environment() -> dict[str, str]:

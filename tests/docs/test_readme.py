@@ -125,5 +125,3 @@ def test_the_commands_in_the_table_of_clients(reader: Reader) -> None:
     run(reader, inline("eskerctl put color"))
     run(reader, inline("etcdctl "), "color\nred")
     run(reader, inline("curl "), '..."value":"cmVk"...')
-
-

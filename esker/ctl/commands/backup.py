@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import heapq
 import logging
 import os
@@ -13,7 +12,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from typing import NoReturn
@@ -68,6 +67,7 @@ from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
 from esker.node.files.restore import BUMP_MAX, SAFE_BUMP, RestoreError
+from esker.node.runtime.interpreter import share_one_heap
 from esker.objects.quoting import quoted
 from esker.raft.net.sockets import dual_stack_socket
 from esker.units import human_duration
@@ -88,8 +88,6 @@ _LEASE_TTL = click.option(
 _OLD_AUTH = click.option(
     "--old-auth", is_flag=True, help="accept users and roles that have been changed since"
 )
-
-_M_ARENA_MAX = -8
 
 
 @click.group("backup", cls=Group)
@@ -136,14 +134,6 @@ def run(
     signal.signal(signal.SIGTERM, _stop)
     timeout = client.settings.timeout or PROBE_SECONDS
     Shipper(client.with_options(timeout=timeout), destination, status).run()
-
-
-def share_one_heap() -> None:
-    """glibc gives threads heaps of their own, and each keeps what a snapshot once needed there.
-    That more than doubles the memory of a backup. Call this before any thread starts.
-    """
-    with suppress(AttributeError):  # Only glibc has this.
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def _stop(*_: object) -> NoReturn:
