@@ -11,10 +11,10 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from esker.mvcc.varint import write_varint
 from esker.node import api
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
+from esker.wire import write_varint
 
 MESSAGES: list[Any] = [
     each

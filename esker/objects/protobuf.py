@@ -27,10 +27,10 @@ from esker.objects.schema import (
     fields_of,
     fields_of_kind,
 )
+from esker.wire import LENGTH_DELIMITED, VARINT, FieldReader, WireError
 
 MAGIC = b"k8s\0"
 
-_VARINT, _FIXED_64, _DELIMITED, _FIXED_32 = 0, 1, 2, 5
 _ENVELOPE = {1: Field("type", BYTES), 2: Field("object", BYTES)}
 _TYPE_META = {1: Field("apiVersion", STRING), 2: Field("kind", STRING)}
 _INLINE = frozenset(
@@ -126,38 +126,18 @@ class _Decoder:
 
 def wire_fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     """Yield each field's number, with its integer or its bytes. Raises Malformed."""
-    at, size = 0, len(data)
-    while at < size:
-        tag, at = _varint(data, at)
-        if tag < 8:
-            raise Malformed
-        wire_type = tag & 7
-        raw: int | bytes
-        if wire_type == _DELIMITED:
-            length, start = _varint(data, at)
-            at = start + length
-            raw = data[start:at]
-        elif wire_type == _VARINT:
-            raw, at = _varint(data, at)
-        elif wire_type in (_FIXED_64, _FIXED_32):
-            start, at = at, at + (8 if wire_type == _FIXED_64 else 4)
-            raw = int.from_bytes(data[start:at], "little")
+    reader = FieldReader(data)
+    while reader.at < len(data):
+        try:
+            reader.next_field(len(data))
+        except WireError:
+            raise Malformed from None
+        if reader.wire_type == LENGTH_DELIMITED:
+            yield reader.number, reader.contents()
+        elif reader.wire_type == VARINT:
+            yield reader.number, reader.value & (1 << 64) - 1
         else:
-            raise Malformed
-        if at > size:
-            raise Malformed
-        yield tag >> 3, raw
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return the unsigned 64-bit number at an offset, and the offset after it."""
-    number = shift = 0
-    for byte in data[at : at + 10]:
-        number |= (byte & 0x7F) << shift
-        shift += 7
-        if byte < 0x80:
-            return number & (1 << 64) - 1, at + shift // 7
-    raise Malformed
+            yield reader.number, int.from_bytes(reader.contents(), "little")
 
 
 def _delimited(raw: int | bytes) -> bytes:

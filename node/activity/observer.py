@@ -58,11 +58,11 @@ class Observer:
         log, traffic, seconds = self.log, self.traffic, now - call.arrived
         method, request = call.method, call.request
         if type(request) is m.TxnRequest and is_read_only(request):
-            method = "KV/ReadonlyTxn"
+            method = "KV/ReadonlyTxn"  # It deletes nothing, so it is not audited.
         self._durations.observe((method, isinstance(result, Exception)), seconds)
         if call.method in _TIMED:
             self.latencies[bisect_left(LATENCY_BOUNDS, seconds)] += 1
-        if seconds > log.seconds_min or call.method in log.audited:
+        if seconds > log.seconds_min or method in log.audited:
             log.consider(call, result, sent_bytes, now)
         if traffic is None:
             return

@@ -17,7 +17,6 @@ from esker.mvcc import kv
 from esker.mvcc.pairs import StoredPairs, kv_slices
 from esker.mvcc.record import encode_pair, join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
-from esker.mvcc.varint import append_field, append_number, write_varint
 from esker.node.api.fields import fields_of, has_header
 from esker.node.api.messages import (
     DeleteRangeResponse,
@@ -38,7 +37,8 @@ from esker.node.codec.long_responses import (
     list_slices,
 )
 from esker.node.codec.protobuf import writer
-from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, LENGTH_DELIMITED, reader
+from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, reader
+from esker.wire import LENGTH_DELIMITED, append_field, append_number, write_varint
 
 _CACHED_SIZES: Final = 4096
 

@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 
 from esker.node.api.fields import BOUNDS, Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
+from esker.wire import LENGTH_DELIMITED, VARINT, FieldReader, WireError
 
 FIELDS_MAX: Final = 50_000
 """The maximum number of fields in a request, including nested ones. Decoding this many takes up to
@@ -26,14 +27,6 @@ DEPTH_MAX: Final = 100
 """The library's limit on nested messages, which allows 50 levels of transactions."""
 MALFORMED: Final = "unexpected EOF"
 """etcd's error for invalid protobuf."""
-
-VARINT: Final = 0
-LENGTH_DELIMITED: Final = 2
-_FIXED_SIZES: Final = {1: 8, 5: 4}
-"""The sizes of the two fixed-size wire types, which the API does not use."""
-_NUMBER_MAX: Final = (1 << 29) - 1
-_VALUE_BITS: Final = 64
-_TAG_OR_SIZE_BITS: Final = 32
 
 
 def reader(message_type: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes], Any]:
@@ -47,7 +40,10 @@ def reader(message_type: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes]
     schema = _schema_of(message_type)
 
     def read(data: bytes) -> Any:
-        return _Parser(data, fields_max).message(schema, len(data), 0, {})
+        try:
+            return _Parser(data, fields_max).message(schema, len(data), 0, {})
+        except WireError:
+            raise MalformedMessage(MALFORMED) from None
 
     return read
 
@@ -98,44 +94,30 @@ def _schema_of(message_type: type) -> _Schema:
     return _schemas[message_type]
 
 
-class _Parser:
-    """Has read `_data` up to `_at`, and counted `_fields` in it."""
+class _Parser(FieldReader):
+    """Has counted `_fields` in what it has read."""
 
-    __slots__ = ("_at", "_data", "_fields", "_fields_max")
+    __slots__ = ("_fields", "_fields_max")
 
     def __init__(self, data: bytes, fields_max: int) -> None:
-        self._data = data
+        FieldReader.__init__(self, data)
         self._fields_max = fields_max
-        self._at = self._fields = 0
+        self._fields = 0
 
     def message(self, schema: _Schema, end: int, depth: int, values: dict[str, Any]) -> Any:
         """Add the fields up to `end` to `values`, and return the message."""
-        while (start := self._at) < end:
-            tag = self._varint(end, _TAG_OR_SIZE_BITS)
-            wire_type, slot = tag & 7, schema.slots.get(tag >> 3)
-            # The value of a varint, or the size of anything else.
-            if wire_type == LENGTH_DELIMITED:
-                number = self._varint(end, _TAG_OR_SIZE_BITS)
-            elif wire_type == VARINT:
-                number = self._varint(end, _VALUE_BITS)
-            elif wire_type in _FIXED_SIZES and slot is None:
-                number = _FIXED_SIZES[wire_type]
-            else:
-                raise MalformedMessage(MALFORMED)
-            stop = self._at if wire_type == VARINT else self._at + number
-            if stop > end or not 0 < tag >> 3 <= _NUMBER_MAX:
-                raise MalformedMessage(MALFORMED)
-            self._count((self._at - start + 1) // 3 or 1)
+        while (start := self.at) < end:
+            self.next_field(end)
+            self._count((self.at - start + 1) // 3 or 1)
+            slot = schema.slots.get(self.number)
             if slot is None:
-                self._at = stop
+                self.at = self.stop
                 continue
-            if slot.is_varint != (wire_type == VARINT):
-                self._packed(slot, stop, values)
+            if self.wire_type != (VARINT if slot.is_varint else LENGTH_DELIMITED):
+                self._packed(slot, values)
                 continue
             value = (
-                slot.value_of(number)
-                if slot.is_varint
-                else self._content(slot, stop, depth, values)
+                slot.value_of(self.value) if slot.is_varint else self._content(slot, depth, values)
             )
             if slot.repeated:
                 values.setdefault(slot.name, []).append(value)
@@ -145,17 +127,17 @@ class _Parser:
                 values[slot.name] = value
         return schema.message_type(**values)
 
-    def _content(self, slot: _Slot, end: int, depth: int, values: dict[str, Any]) -> object:
+    def _content(self, slot: _Slot, depth: int, values: dict[str, Any]) -> object:
         """Read bytes, a string or a nested message."""
         if slot.nested is None:
-            data, self._at = self._data[self._at : end], end
-            return self._string(data) if slot.is_string else data
+            return self._string(self.contents()) if slot.is_string else self.contents()
         if depth >= DEPTH_MAX:
-            raise MalformedMessage(MALFORMED)
+            raise WireError
         self._count(1)
         # A message that occurs twice is merged.
         earlier = None if slot.repeated else values.get(slot.name)
-        return self.message(slot.nested, end, depth + 1, {} if earlier is None else asdict(earlier))
+        known = {} if earlier is None else asdict(earlier)
+        return self.message(slot.nested, self.stop, depth + 1, known)
 
     def _string(self, data: bytes) -> str:
         """Escape invalid bytes instead of replacing them, so that passwords stay different."""
@@ -165,30 +147,16 @@ class _Parser:
             self._count(len(data))  # Escaping a byte takes about as long as reading a field.
             return data.decode("utf-8", "backslashreplace")
 
-    def _packed(self, slot: _Slot, end: int, values: dict[str, Any]) -> None:
+    def _packed(self, slot: _Slot, values: dict[str, Any]) -> None:
         """Read a list of varints, the only field that may have a wire type other than its own."""
-        if not (slot.is_varint and slot.repeated):
-            raise MalformedMessage(MALFORMED)
-        self._count(end - self._at)
+        if not (slot.is_varint and slot.repeated and self.wire_type == LENGTH_DELIMITED):
+            raise WireError
+        self._count(self.value)
         items = values.setdefault(slot.name, [])
-        while self._at < end:
-            items.append(slot.value_of(self._varint(end, _VALUE_BITS)))
+        while self.at < self.stop:
+            items.append(slot.value_of(self.varint(self.stop, 64)))
 
     def _count(self, fields: int) -> None:
         self._fields += fields
         if self._fields > self._fields_max:
             raise MalformedMessage(f"the request has more than {self._fields_max} fields")
-
-    def _varint(self, end: int, bits: int) -> int:
-        """Read a varint that has no more bytes than a number of this width needs."""
-        at = self._at
-        value = shift = 0
-        while at < end and shift < bits:
-            byte: int = self._data[at]
-            at += 1
-            if byte < 128:
-                self._at = at
-                return value | byte << shift
-            value |= (byte & 127) << shift
-            shift += 7
-        raise MalformedMessage(MALFORMED)

@@ -11,13 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.mvcc.kv import KeyValue
-from esker.mvcc.varint import write_varint
 from esker.node.api import messages
 from esker.node.api.fields import Field, FieldKind, fields_of
 from esker.node.api.status import MalformedMessage
 from esker.node.codec import protobuf, protobuf_reader
 from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.protobuf_codec import ProtobufCodec
+from esker.wire import write_varint
 from tests import protobuf_messages
 from tests.protobuf_messages import MESSAGES, REQUESTS, google
 
