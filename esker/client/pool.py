@@ -11,6 +11,7 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
+from weakref import WeakValueDictionary
 
 from esker.client.codec import decode, encode
 from esker.client.connection import Connection, Stream
@@ -46,7 +47,7 @@ class Link:
     suspects: set[Connection]
     verified: set[History] = field(default_factory=set)
     verifying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    _watchers: dict[bool, Watchers] = field(default_factory=dict)
+    _watchers: WeakValueDictionary[int, Watchers] = field(default_factory=WeakValueDictionary)
     _renewals: Renewals | None = None
     _headers: dict[tuple[Rpc[Any, Any], bool], bytes] = field(default_factory=dict)
 
@@ -106,13 +107,14 @@ class Link:
         """Create a watcher, and wait for its first response.
 
         A member ignores the progress requests of a stream on which a watcher starts at a future
-        revision. So those that may, with `is_ahead`, share a second stream.
+        revision. So one that may, with `is_ahead`, shares only with those of the same revision.
         """
-        watchers = None if alone else self._watchers.get(is_ahead)
+        group = request.start_revision if is_ahead else 0
+        watchers = None if alone else self._watchers.get(group)
         if watchers is None or watchers.stream.has_ended:
             watchers = Watchers(self.start(rpcs.WATCH, needs_leader=True))
             if not alone:
-                self._watchers[is_ahead] = watchers
+                self._watchers[group] = watchers
         watcher, confirmed = watchers.create(request), watchers.confirmed
         try:
             while not await watcher.wait(timeout):

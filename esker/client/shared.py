@@ -6,6 +6,7 @@ unless all of them would retry it anyway, each gets `StartAlone`, and tries on a
 
 from __future__ import annotations
 
+from asyncio import TimerHandle
 from collections import deque
 
 from msgspec.structs import replace
@@ -29,6 +30,8 @@ WATCH_BUFFER_BYTES = 4 << 20
 _MESSAGE_OVERHEAD_BYTES = 48
 _FIRST_WATCH_ID = 1 << 48
 """A server that numbers the watches itself does not get this far."""
+_PROGRESS_SECONDS = 0.5
+"""When to ask again. etcd drops a progress request while any watcher on the stream catches up."""
 _RENEWAL_SECONDS = 1.0
 """How long a stream takes new renewals. etcd's gRPC proxy keeps their leases alive by itself for as
 long as it is open, even if the client freezes.
@@ -171,6 +174,7 @@ class Watchers(Shared):
         self._unconfirmed: deque[Watcher] = deque()
         self._unsent: deque[bytes] = deque()
         self._curious: set[Watcher] = set()
+        self._reminder: TimerHandle | None = None
         self._uses_our_ids = False
 
     def create(self, request: WatchCreateRequest) -> Watcher:
@@ -184,8 +188,16 @@ class Watchers(Shared):
         return watcher
 
     def request_progress(self, watcher: Watcher) -> None:
-        self._curious.add(watcher)
-        self._send(WatchRequest(progress_request=EmptyMessage()))
+        if not watcher.has_ended:
+            self._curious.add(watcher)
+            self._ask()
+
+    def _ask(self) -> None:
+        if self._reminder is not None:
+            self._reminder.cancel()
+        if self._curious:
+            self._send(WatchRequest(progress_request=EmptyMessage()))
+            self._reminder = self.stream.connection.loop.call_later(_PROGRESS_SECONDS, self._ask)
 
     def remove(self, part: Part) -> None:
         self._open -= 1

@@ -88,6 +88,19 @@ async def test_other_watches_neither_block_progress_nor_receive_it(kv: Client) -
         assert (await anext(other.responses())).events
 
 
+@pytest.mark.parametrize("distance", [-1, 1, 1000], ids=["behind", "next", "far ahead"])
+async def test_a_watch_at_another_revision_does_not_lose_a_progress_request(
+    kv: Client, distance: int
+) -> None:
+    start = (await kv.put("b", "1")).revision + 1
+    async with kv.watch("a") as current, kv.watch("a", start_revision=start) as listed:
+        revision = (await kv.put("b", "2")).revision
+        async with kv.watch("b", start_revision=revision + distance), asyncio.timeout(30):
+            for asking in (current, listed):
+                asking.request_progress()
+                assert (await anext(asking.responses())).revision == revision
+
+
 async def test_an_oversized_response_fails_only_its_own_watch(kv: Client, member: Member) -> None:
     async with (
         esker.connect(member.endpoint, max_recv_bytes=1000, **PATIENCE) as limited,
