@@ -14,13 +14,12 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from itertools import accumulate, chain
+from types import SimpleNamespace
 from typing import Any
 
 from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
-from prometheus_client.registry import Collector
 
 from esker.node.api.rpcs import Kind
 from esker.node.api.status import CODE_NAMES
@@ -51,22 +50,12 @@ def render(metrics: Iterable[Metric], histograms: Histograms, api: ApiCounters) 
 
     Go prints whole numbers without `.0`, and scripts that were written for etcd match on that.
     """
-    page = generate_latest(_MemberCollector(metrics, histograms, api))
-    page = _ADDED_TOTAL.sub(rb"\1", page).replace(b".0\n", b"\n")
+    timings = [
+        _as_in_go(each) for each in (*histograms.collect(), _rpc_latency(api)) if each.samples
+    ]
+    collector = SimpleNamespace(collect=lambda: chain(metrics, _api(api), _process(), timings))
+    page = _ADDED_TOTAL.sub(rb"\1", generate_latest(collector)).replace(b".0\n", b"\n")
     return page + "".join(_handled(api.methods)).encode()
-
-
-@dataclass(eq=False)
-class _MemberCollector(Collector):
-    metrics: Iterable[Metric]
-    histograms: Histograms
-    api: ApiCounters
-
-    def collect(self) -> Iterator[Metric]:
-        yield from chain(self.metrics, _api(self.api), _process())
-        for histogram in (*self.histograms.collect(), _rpc_latency(self.api)):
-            if histogram.samples:
-                yield _as_in_go(histogram)
 
 
 def _as_in_go(histogram: Metric) -> Metric:
@@ -78,12 +67,13 @@ def _as_in_go(histogram: Metric) -> Metric:
     return histogram
 
 
-def _counter(name: str, description: str, value: float) -> Metric:
-    return CounterMetricFamily(name, description, value)
+def _counters(prefix: str, **rows: tuple[str, float]) -> list[Metric]:
+    """Each row is a description and a value, under the rest of the metric's name."""
+    return [CounterMetricFamily(prefix + name, *row) for name, row in rows.items()]
 
 
-def _gauge(name: str, description: str, value: float) -> Metric:
-    return GaugeMetricFamily(name, description, value)
+def _gauges(prefix: str, **rows: tuple[str, float]) -> list[Metric]:
+    return [GaugeMetricFamily(prefix + name, *row) for name, row in rows.items()]
 
 
 def _info(name: str, description: str, label: str, value: str) -> Metric:
@@ -94,131 +84,118 @@ def _info(name: str, description: str, label: str, value: str) -> Metric:
 
 
 def of_raft(consensus: Consensus, replica: Replica, late_ticks: int) -> Iterator[Metric]:
-    reads, name = consensus.reads, "etcd_server_"
-    yield _gauge(name + "has_leader", "1 if this member has a leader.", consensus.leader != 0)
-    yield _gauge(name + "is_leader", "1 if this member is the leader.", consensus.is_leader)
-    yield _gauge(name + "is_learner", "1 if this member is a learner.", consensus.is_learner)
-    yield _counter(
-        name + "leader_changes_seen_total", "Leader changes seen.", replica.leader_changes
+    yield from _gauges(
+        "etcd_server_",
+        has_leader=("1 if this member has a leader.", consensus.leader != 0),
+        is_leader=("1 if this member is the leader.", consensus.is_leader),
+        is_learner=("1 if this member is a learner.", consensus.is_learner),
+        proposals_committed_total=("Raft commit index.", consensus.commit_index),
+        proposals_applied_total=("Raft applied index.", consensus.applied_index),
+        proposals_pending=("Proposals not yet applied.", len(replica.proposals)),
+        snapshot_apply_in_progress_total=(
+            "1 while a received snapshot is being installed.",
+            replica.installing,
+        ),
     )
-    yield _gauge(name + "proposals_committed_total", "Raft commit index.", consensus.commit_index)
-    yield _gauge(name + "proposals_applied_total", "Raft applied index.", consensus.applied_index)
-    yield _gauge(name + "proposals_pending", "Proposals not yet applied.", len(replica.proposals))
-    yield _counter(
-        name + "proposals_failed_total", "Failed proposals.", replica.proposals.failed_total
-    )
-    yield _counter(
-        name + "slow_apply_total", "Batches that were slow to apply.", replica.slow_applies
-    )
-    yield _counter(
-        name + "slow_read_indexes_total",
-        "Linearizable reads whose read index request was retried.",
-        reads.slow_total,
-    )
-    yield _counter(
-        name + "read_indexes_failed_total", "Failed linearizable reads.", reads.failed_total
-    )
-    yield _counter(
-        name + "heartbeat_send_failures_total",
-        "Raft ticks that ran late, delaying their heartbeats.",
-        late_ticks,
+    reads = consensus.reads
+    yield from _counters(
+        "etcd_server_",
+        leader_changes_seen_total=("Leader changes seen.", replica.leader_changes),
+        proposals_failed_total=("Failed proposals.", replica.proposals.failed_total),
+        slow_apply_total=("Batches that were slow to apply.", replica.slow_applies),
+        slow_read_indexes_total=(
+            "Linearizable reads whose read index request was retried.",
+            reads.slow_total,
+        ),
+        read_indexes_failed_total=("Failed linearizable reads.", reads.failed_total),
+        heartbeat_send_failures_total=(
+            "Raft ticks that ran late, delaying their heartbeats.",
+            late_ticks,
+        ),
     )
 
 
 def of_member(
     config: NodeConfig, own: int, replica: Replica, budget: MemoryBudget, quota: int
 ) -> Iterator[Metric]:
-    members, name = replica.applier.members, "etcd_server_"
-    yield _gauge(
-        "esker_member_waiting",
-        "1 while this member waits for its cluster and serves no clients.",
-        0,
+    members, (mode, retention) = replica.applier.members, config.compaction
+    waiting = sum(bool(account.waiters) for account in budget.waiting)
+    yield from _gauges(
+        "esker_",
+        member_waiting=("1 while this member waits for its cluster and serves no clients.", 0),
+        auto_compaction_enabled=("1 if automatic compaction is on.", retention > 0),
+        auto_compaction_by_space=(
+            "1 if history is compacted whenever it takes too much of the quota.",
+            retention > 0 and mode == "space",
+        ),
+        protocol_version=("This member's protocol version.", PROTOCOL_VERSION),
+        cluster_protocol_version=(
+            "The lowest protocol version of all members; newer features wait for it.",
+            members.version,
+        ),
     )
+    yield from _gauges(
+        "esker_client_memory_",
+        bytes=("Memory held for clients.", budget.used),
+        limit_bytes=("The client memory budget.", budget.limit),
+        waiting_connections=("Connections with work that waits for the memory budget.", waiting),
+    )
+    yield CounterMetricFamily(
+        "esker_client_memory_evictions_total",
+        "Connections closed to stay within the memory budget.",
+        budget.evictions_total,
+    )
+    yield GaugeMetricFamily("etcd_server_quota_backend_bytes", "Database quota in bytes.", quota)
     yield _info(
         "esker_cluster_origin",
         "A random number that tells apart clusters that have the same ID.",
         "origin",
         f"{members.origin:x}",
     )
-    yield _gauge(name + "quota_backend_bytes", "Database quota in bytes.", quota)
-    yield _gauge("esker_client_memory_bytes", "Memory held for clients.", budget.used)
-    yield _gauge("esker_client_memory_limit_bytes", "The client memory budget.", budget.limit)
-    yield _gauge(
-        "esker_client_memory_waiting_connections",
-        "Connections with work that waits for the memory budget.",
-        sum(bool(account.waiters) for account in budget.waiting),
-    )
-    yield _counter(
-        "esker_client_memory_evictions_total",
-        "Connections closed to stay within the memory budget.",
-        budget.evictions_total,
-    )
-    compacts = config.compaction[1] > 0
-    yield _gauge("esker_auto_compaction_enabled", "1 if automatic compaction is on.", compacts)
-    yield _gauge(
-        "esker_auto_compaction_by_space",
-        "1 if history is compacted whenever it takes too much of the quota.",
-        compacts and config.compaction[0] == "space",
-    )
-    yield _info(name + "version", "The etcd API version.", "server_version", API_VERSION)
-    yield _info(name + "id", "This member's ID.", "server_id", f"{own:x}")
+    yield _info("etcd_server_version", "The etcd API version.", "server_version", API_VERSION)
+    yield _info("etcd_server_id", "This member's ID.", "server_id", f"{own:x}")
     runtime = f"{sys.implementation.name} {sys.version.split()[0]}"
-    yield _info(name + "go_version", "The Python version.", "server_go_version", runtime)
+    yield _info("etcd_server_go_version", "The Python version.", "server_go_version", runtime)
     cluster = CLUSTER_VERSION[:3]
     yield _info("etcd_cluster_version", "The cluster version.", "cluster_version", cluster)
     yield _info("esker_build", "Whether the hot modules are compiled.", "build", build_name())
-    yield _gauge("esker_protocol_version", "This member's protocol version.", PROTOCOL_VERSION)
-    yield _gauge(
-        "esker_cluster_protocol_version",
-        "The lowest protocol version of all members; newer features wait for it.",
-        members.version,
-    )
-    yield _gauge(
-        "etcd_server_snapshot_apply_in_progress_total",
-        "1 while a received snapshot is being installed.",
-        replica.installing,
-    )
 
 
 def of_store(replica: Replica, log_bytes: int) -> Iterator[Metric]:
-    backend, store = replica.backend, replica.store.status()
-    size, info = backend.size(), backend.info()
-    yield _gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the database file.", size.size)
-    yield _gauge(
-        "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Size of the database file, excluding free pages.",
-        size.in_use,
+    store, counts = replica.store.status(), replica.store.counts
+    size, info = replica.backend.size(), replica.backend.info()
+    yield from _gauges(
+        "etcd_mvcc_db_",
+        total_size_in_bytes=("Size of the database file.", size.size),
+        total_size_in_use_in_bytes=(
+            "Size of the database file, excluding free pages.",
+            size.in_use,
+        ),
+        open_read_transactions=("Open read transactions.", info.readers),
     )
-    yield _gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.", info.readers)
-    yield _gauge(
-        "etcd_disk_defrag_inflight",
-        "1 while the database is being defragmented.",
-        info.rebuilding == "defrag",
+    yield from _gauges(
+        "etcd_disk_",
+        defrag_inflight=(
+            "1 while the database is being defragmented.",
+            info.rebuilding == "defrag",
+        ),
+        wal_write_bytes_total=("Bytes written to the WAL.", log_bytes),
     )
-    yield _gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", log_bytes)
-    name = "etcd_debugging_mvcc_"
-    yield _gauge(name + "keys_total", "Number of keys.", store.keys)
-    yield _gauge(name + "current_revision", "Current revision.", store.current_rev)
-    yield _gauge(name + "compact_revision", "Last compacted revision, or -1.", store.compact_rev)
-    yield from _operations(replica)
-
-
-def _operations(replica: Replica) -> Iterator[Metric]:
-    """Yield operation counts. Some also appear under the name that older etcd releases use."""
-    counts = replica.store.counts
-    for kind, value in (
-        ("put", counts.puts),
-        ("delete", counts.deletes),
-        ("range", counts.ranges),
-        ("txn", counts.txns),
-    ):
-        for name in ("etcd_mvcc_", "etcd_debugging_mvcc_"):
-            yield _counter(f"{name}{kind}_total", f"Number of {kind} operations.", value)
-    yield _gauge(
-        "etcd_debugging_mvcc_total_put_size_in_bytes",
-        "Total size of keys and values put.",
-        counts.put_bytes,
+    yield from _gauges(
+        "etcd_debugging_mvcc_",
+        keys_total=("Number of keys.", store.keys),
+        current_revision=("Current revision.", store.current_rev),
+        compact_revision=("Last compacted revision, or -1.", store.compact_rev),
+        total_put_size_in_bytes=("Total size of keys and values put.", counts.put_bytes),
     )
+    for prefix in ("etcd_mvcc_", "etcd_debugging_mvcc_"):  # Older etcd releases use the second.
+        yield from _counters(
+            prefix,
+            put_total=("Number of put operations.", counts.puts),
+            delete_total=("Number of delete operations.", counts.deletes),
+            range_total=("Number of range operations.", counts.ranges),
+            txn_total=("Number of txn operations.", counts.txns),
+        )
 
 
 def of_peers(own: int, members: Members, transport: TcpTransport) -> Iterator[Metric]:
@@ -341,19 +318,34 @@ def _rpc_labels(method: Method) -> list[str]:
 
 
 def _api(counters: ApiCounters) -> Iterator[Metric]:
-    name = "etcd_network_client_grpc_"
-    yield _counter(
-        name + "received_bytes_total", "Bytes received from clients.", counters.received_bytes
+    yield from _counters(
+        "etcd_network_client_grpc_",
+        received_bytes_total=("Bytes received from clients.", counters.received_bytes),
+        sent_bytes_total=("Bytes sent to clients.", counters.sent_bytes),
     )
-    yield _counter(name + "sent_bytes_total", "Bytes sent to clients.", counters.sent_bytes)
-    yield _counter("etcd_server_health_success", "Successful /health checks.", counters.healthy)
-    yield _counter("etcd_server_health_failures", "Failed /health checks.", counters.unhealthy)
+    yield from _counters(
+        "etcd_server_",
+        health_success=("Successful /health checks.", counters.healthy),
+        health_failures=("Failed /health checks.", counters.unhealthy),
+    )
     started = CounterMetricFamily("grpc_server_started_total", "Started RPCs.", labels=_RPC_LABELS)
-    totals = {"unary": 0, "stream": 0}
+    unknown = {"unary": 0, "stream": 0}  # The RPCs without a client version, as all JSON ones are.
     for method in counters.methods:
         started.add_metric(_rpc_labels(method), method.started)
-        totals["unary" if method.rpc.kind is Kind.UNARY else "stream"] += method.started
-    yield from (started, _client_versions(counters, totals))
+        unknown["unary" if method.rpc.kind is Kind.UNARY else "stream"] += method.started
+    requests = CounterMetricFamily(
+        "etcd_server_client_requests_total",
+        "RPCs, by client API version.",
+        labels=["type", "client_api_version"],
+    )
+    for (kind, version), count in counters.versions.items():
+        if version != "unknown":  # A duplicate series would make Prometheus reject the scrape.
+            requests.add_metric([kind, version], count)
+            unknown[kind] -= count
+    for kind, count in unknown.items():
+        # Health checks can carry a version, but are not among the methods.
+        requests.add_metric([kind, "unknown"], max(count, 0))
+    yield from (started, requests)
 
 
 def _handled(methods: Iterable[Method]) -> Iterator[str]:
@@ -368,23 +360,6 @@ def _handled(methods: Iterable[Method]) -> Iterator[str]:
         labels = f'grpc_method="{rpc}",grpc_service="{service}",grpc_type="{kind}"'
         for code, code_name in CODE_NAMES.items():
             yield f'{name}{{grpc_code="{code_name}",{labels}}} {method.handled.get(code, 0)}\n'
-
-
-def _client_versions(counters: ApiCounters, totals: dict[str, int]) -> Metric:
-    """Split the RPC totals by client version. JSON clients send none, and count as `unknown`."""
-    requests = CounterMetricFamily(
-        "etcd_server_client_requests_total",
-        "RPCs, by client API version.",
-        labels=["type", "client_api_version"],
-    )
-    for (kind, version), count in counters.versions.items():
-        if version != "unknown":  # A duplicate series would make Prometheus reject the scrape.
-            requests.add_metric([kind, version], count)
-            totals[kind] -= count
-    for kind, count in totals.items():
-        # Health checks can carry a version, but are not part of `totals`.
-        requests.add_metric([kind, "unknown"], max(count, 0))
-    return requests
 
 
 def _rpc_latency(counters: ApiCounters) -> Metric:
@@ -404,8 +379,10 @@ def _process() -> Iterator[Metric]:
     metrics = {metric.name: metric for metric in ProcessCollector(registry=None).collect()}
     yield from metrics.values()
     if "process_cpu_seconds" not in metrics:
-        yield _gauge("process_start_time_seconds", "Process start, in Unix time.", _STARTED)
-        yield _counter("process_cpu_seconds_total", "CPU time in seconds.", time.process_time())
+        yield from _gauges(
+            "process_", start_time_seconds=("Process start, in Unix time.", _STARTED)
+        )
+        yield from _counters("process_", cpu_seconds=("CPU time in seconds.", time.process_time()))
     for alias, name in (("os_fd_used", "process_open_fds"), ("os_fd_limit", "process_max_fds")):
-        if name in metrics:
-            yield _gauge(alias, metrics[name].documentation, metrics[name].samples[0].value)
+        if metric := metrics.get(name):
+            yield GaugeMetricFamily(alias, metric.documentation, metric.samples[0].value)

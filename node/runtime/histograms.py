@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterator
 from typing import Any
 
 from mypy_extensions import mypyc_attr
@@ -20,15 +20,16 @@ def doubling(start: float, count: int) -> tuple[float, ...]:
     return tuple(start * 2**power for power in range(count))
 
 
-def _histogram(name: str, description: str, buckets: Sequence[float], *labels: str) -> Histogram:
+def _histogram(name: str, description: str, start: float, count: int, *labels: str) -> Histogram:
+    """The `count` bounds double from `start`."""
     # Not in the global registry, because tests run several members in one process.
-    return Histogram(name, description, labels, registry=None, buckets=buckets)
+    return Histogram(name, description, labels, registry=None, buckets=doubling(start, count))
 
 
 def call_seconds() -> Histogram:
     """Return a latency histogram for one RPC method."""
     buckets = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-    return _histogram("grpc_server_handling_seconds", "RPC latency.", buckets)
+    return Histogram("grpc_server_handling_seconds", "RPC latency.", registry=None, buckets=buckets)
 
 
 class Series:
@@ -70,65 +71,67 @@ class Histograms:
     """
 
     def __init__(self) -> None:
-        disk = doubling(0.001, 14)
         self.requests = Durations(0.001, 14)
         self.wal_write = Durations(0.001, 14)
         self.wal_fsync = _histogram(
-            "etcd_disk_wal_fsync_duration_seconds", "Time to write and fsync one WAL batch.", disk
+            "etcd_disk_wal_fsync_duration_seconds",
+            "Time to write and fsync one WAL batch.",
+            0.001,
+            14,
         )
         self.backend_commit = _histogram(
-            "etcd_disk_backend_commit_duration_seconds", "Latency of database commits.", disk
+            "etcd_disk_backend_commit_duration_seconds", "Latency of database commits.", 0.001, 14
         )
         self.defragment = _histogram(
-            "etcd_disk_backend_defrag_duration_seconds",
-            "Duration of defragmentations.",
-            doubling(0.1, 13),
+            "etcd_disk_backend_defrag_duration_seconds", "Duration of defragmentations.", 0.1, 13
         )
         self.snapshot = _histogram(
             "etcd_disk_backend_snapshot_duration_seconds",
             "Time to copy the database for a snapshot.",
-            doubling(0.01, 17),
+            0.01,
+            17,
         )
         self.snapshot_fsync = _histogram(
-            "etcd_snap_db_fsync_duration_seconds", "Time to fsync a received snapshot.", disk
+            "etcd_snap_db_fsync_duration_seconds", "Time to fsync a received snapshot.", 0.001, 14
         )
         self.snapshot_save = _histogram(
             "etcd_snap_db_save_total_duration_seconds",
             "Time to receive a snapshot and make it durable.",
-            doubling(0.1, 10),
+            0.1,
+            10,
         )
         self.marker_fsync = _histogram(
-            "etcd_snap_fsync_duration_seconds", "Time to fsync a snapshot marker.", disk
+            "etcd_snap_fsync_duration_seconds", "Time to fsync a snapshot marker.", 0.001, 14
         )
         self.compaction_pause = _histogram(
             "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
             "Time for which one compaction batch blocks requests.",
-            doubling(1, 13),
+            1,
+            13,
         )
         self.compaction_whole = _histogram(
             "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
             "Total duration of compactions.",
-            doubling(100, 14),
+            100,
+            14,
         )
         self.hash = _histogram(
-            "etcd_mvcc_hash_duration_seconds",
-            "Time to hash the whole database.",
-            doubling(0.01, 15),
+            "etcd_mvcc_hash_duration_seconds", "Time to hash the whole database.", 0.01, 15
         )
         self.hash_rev = _histogram(
             "etcd_mvcc_hash_rev_duration_seconds",
             "Time to hash the history up to a revision.",
-            doubling(0.01, 15),
+            0.01,
+            15,
         )
         self.lease_ttl = _histogram(
-            "etcd_debugging_lease_ttl_total",
-            "TTLs of granted leases, in seconds.",
-            doubling(1, 24),
+            "etcd_debugging_lease_ttl_total", "TTLs of granted leases, in seconds.", 1, 24
         )
         self.round_trips = _histogram(
             "etcd_network_peer_round_trip_time_seconds",
             "Round-trip time to a peer.",
-            doubling(0.0001, 16),
+            0.0001,
+            16,
             "To",
         )
 
