@@ -251,14 +251,11 @@ class Builder:
         config, seams, histograms = self._config, self._seams, self._histograms
         identity, loop = opened.identity, self._loop
 
-        def wal_failed(error: BaseException) -> None:
-            # Stop the driver first: it must not acknowledge entries that are not on disk.
-            driver.fail(error)
-
         wal = seams.wal_thread(
             opened.wal,
             loop,
-            failed=wal_failed,
+            # Stop the driver first: it must not acknowledge entries that are not on disk.
+            failed=lambda error: driver.fail(error),  # noqa: PLW0108 - it is created below
             observe=histograms.wal_fsync.observe,
             observe_write=partial(histograms.wal_write.observe, None),
         )

@@ -125,6 +125,7 @@ def compose(
     corruption_check = CorruptionCheck(config, consensus, replica, database, peer_rpc)
     diagnosis = SpaceDiagnosis(quota, replica, database, reports, access)
     budget = MemoryBudget(config.client_memory_bytes, loop.call_soon, loop.time)
+    times = SampleFile(os.path.join(config.data_dir, "member", "times"), identity.cluster_id)
     reader = Reader(
         replica,
         consensus=consensus,
@@ -182,19 +183,12 @@ def compose(
         member_changes=changes,
         database=database,
         corruption_check=corruption_check,
-        revision_times=_revision_times(config, identity, consensus, replica),
+        revision_times=RevisionTimes(times, consensus, lambda: replica.store.current_rev),
         other_members=MemberForwarder(members, peer_rpc),
         space_reports=reports,
         space_diagnosis=diagnosis,
         features=features,
     )
-
-
-def _revision_times(
-    config: NodeConfig, identity: MemberIdentity, consensus: Consensus, replica: Replica
-) -> RevisionTimes:
-    file = SampleFile(os.path.join(config.data_dir, "member", "times"), identity.cluster_id)
-    return RevisionTimes(file, consensus, lambda: replica.store.current_rev)
 
 
 def _space_reports(

@@ -12,12 +12,12 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from math import inf
-from typing import Protocol
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.api.version import VERSION
 from esker.node.identity.survey import Lookout
 from esker.node.maintenance.corruption_check import CorruptMember
+from esker.node.member.client_port import ClientPort
 from esker.node.member.parts import Parts
 from esker.node.member.shutdown import Shutdown
 from esker.node.member.step_down import StepDown
@@ -40,18 +40,6 @@ _LEADER_ADVICE = (
 )
 
 
-class Port(Protocol):
-    """Accepts clients; see `ClientPort`."""
-
-    async def start(
-        self, urls: Sequence[str], tls: Tls | None, /, *, metrics_only: bool = False
-    ) -> object: ...
-
-    def sweep(self) -> None: ...
-
-    async def stop(self, grace: float = 5.0, /) -> None: ...
-
-
 class RunningMember:
     """A cluster member. `run` returns after `shutdown.stop()`, and raises after
     `shutdown.fail(error)`.
@@ -62,7 +50,7 @@ class RunningMember:
         parts: Parts,
         *,
         wal: WalThread,
-        port: Port,
+        port: ClientPort,
         waiting: Waiting,
         lookout: Lookout,
         scaling: Scaling | None,

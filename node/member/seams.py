@@ -6,14 +6,12 @@ without a disk or a network. Only `build` and `lifecycle` see the bundle.
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Callable, Coroutine, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Coroutine
+from typing import NamedTuple
 
-from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
+from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.excerpt import Excerpt
-from esker.mvcc.lmdb.writer import CommitStats
 from esker.mvcc.watch.watcher import Limits
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import Opened, WalFiles, check_snapshot_file
@@ -21,9 +19,8 @@ from esker.node.identity.directory import ReadExcerpt
 from esker.node.identity.spec import ReadSpec, read_spec
 from esker.node.identity.survey import PeerPorts
 from esker.node.maintenance.revision_times import RevisionTimes
-from esker.node.member.client_port import new_client_port
+from esker.node.member.client_port import ClientPort, new_client_port
 from esker.node.member.parts import Parts
-from esker.node.member.run import Port
 from esker.node.member.waiting import OpenPort, open_waiting_port
 from esker.node.runtime.failpoint import Hit
 from esker.node.runtime.interpreter import settle
@@ -33,7 +30,6 @@ from esker.node.storage.file_guard import fingerprint, guard_files
 from esker.node.storage.peer_snapshot import StateCopy
 from esker.raft.core.types import Snapshot
 from esker.raft.net.discovery import Discovery
-from esker.raft.net.handshake import PeerIdentity
 from esker.raft.net.sockets import Sockets
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import SnapshotSource
@@ -43,48 +39,6 @@ from esker.raft.wal.wal import Wal
 
 Task = Coroutine[None, None, None]
 Fail = Callable[[Exception], None]
-
-
-class OpenBackend(Protocol):
-    def __call__(
-        self,
-        path: str,
-        /,
-        *,
-        tables: Sequence[str],
-        map_size: int,
-        post: Callable[[Callable[[], None]], object],
-        clock: Callable[[], float],
-        limits: BatchLimits,
-        on_commit: Callable[[CommitStats], None],
-        on_fatal: Fail,
-        hit: Hit,
-    ) -> LmdbBackend: ...
-
-
-class NewWalThread(Protocol):
-    def __call__(
-        self,
-        wal: Wal,
-        loop: asyncio.AbstractEventLoop,
-        /,
-        *,
-        failed: Fail,
-        observe: Callable[[float], None],
-        observe_write: Callable[[float], None],
-    ) -> WalThread: ...
-
-
-class NewTransport(Protocol):
-    def __call__(
-        self,
-        identity: PeerIdentity,
-        listen_urls: Sequence[str],
-        sockets: Sockets,
-        /,
-        *,
-        observe: Callable[[int, float], None],
-    ) -> TcpTransport: ...
 
 
 class Seams(NamedTuple):
@@ -102,11 +56,11 @@ class Seams(NamedTuple):
     hit: Hit
     disk: Disk = OsDisk()
     jitter: Callable[[int], int] = random.SystemRandom().randrange
-    backend: OpenBackend = LmdbBackend
+    backend: type[LmdbBackend] = LmdbBackend
     excerpt: ReadExcerpt = Excerpt
     wal: WalFiles = Wal
-    wal_thread: NewWalThread = WalThread
-    transport: NewTransport = TcpTransport
+    wal_thread: type[WalThread] = WalThread
+    transport: type[TcpTransport] = TcpTransport
     discovery: Callable[[Sockets], PeerPorts] = Discovery
     copy_state: Callable[[LmdbBackend], SnapshotSource] = StateCopy
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
@@ -116,7 +70,7 @@ class Seams(NamedTuple):
     guard_files: Callable[[NodeConfig, Opened, Fail], Task] = guard_files
     fingerprint: Callable[[NodeConfig], object] = fingerprint
     record_times: Callable[[RevisionTimes], Task] = RevisionTimes.run
-    port: Callable[[Parts], Port] = new_client_port
+    port: Callable[[Parts], ClientPort] = new_client_port
     waiting_port: OpenPort = open_waiting_port
     settle: Callable[[], None] = settle
     watch_limits: Limits | None = None

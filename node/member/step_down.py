@@ -34,25 +34,20 @@ class StepDown:
     to find out. So the member stops when a peer confirms the removal, or after a timeout.
 
     - `_timer`: that timeout; None until the removal is applied.
-    - `_confirmed`: a peer has confirmed the removal, or the timeout has passed.
+    - `is_confirmed`: a peer has confirmed the removal, or the timeout has passed.
     """
 
     def __init__(self, config: NodeConfig, shutdown: Shutdown) -> None:
         elections = _WAIT_ELECTIONS * config.election_timeout / 1e3
         self._wait_seconds = max(_WAIT_SECONDS, elections)
         self._shutdown = shutdown
-        self._confirmed = False
+        self.is_confirmed = False
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def begun(self) -> bool:
         """Whether this member has applied its own removal, and so no longer serves clients."""
         return self._timer is not None
-
-    @property
-    def is_confirmed(self) -> bool:
-        """Whether this member stops because it was removed."""
-        return self._confirmed
 
     def removed_by_log(self) -> None:
         """This member has applied its own removal: start the timeout."""
@@ -64,7 +59,7 @@ class StepDown:
         """A peer has confirmed the removal, or the timeout has passed: stop."""
         # These are etcd's words, which its wrappers wait for.
         log.warning("the member has been permanently removed from the cluster; stopping")
-        self._confirmed = True
+        self.is_confirmed = True
         self._shutdown.stop()
 
     async def hand_over(self, consensus: Consensus, members: Members, driver: RaftDriver) -> None:
@@ -77,7 +72,7 @@ class StepDown:
 
         def is_removed_leader() -> bool:
             return consensus.is_leader and (
-                self._confirmed or members.is_removed(consensus.member_id)
+                self.is_confirmed or members.is_removed(consensus.member_id)
             )
 
         if not await wait_until_true(lambda: not is_removed_leader(), _TRANSFER_SECONDS):

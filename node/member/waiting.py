@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Protocol
 
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import client_listener
@@ -26,14 +25,10 @@ ADVICE_SECONDS = 4.0
 REMINDER_SECONDS = 60.0
 
 
-class Port(Protocol):
-    async def stop(self, grace: float, /) -> None: ...
+OpenPort = Callable[[NodeConfig, Callable[[], str]], Awaitable[HttpServer]]
 
 
-OpenPort = Callable[[NodeConfig, Callable[[], str]], Awaitable[Port]]
-
-
-async def open_waiting_port(config: NodeConfig, state: Callable[[], str]) -> Port:
+async def open_waiting_port(config: NodeConfig, state: Callable[[], str]) -> HttpServer:
     """Listen on the client and metrics URLs with a site that has no path to any RPC, because the
     member does not know the users yet. At the connection limit, the oldest client has to leave.
     """
@@ -61,7 +56,7 @@ class Waiting:
         self._since: float | None = None
         self._state = ""
         self._advice_at = 0.0
-        self._port: Port | None = None
+        self._port: HttpServer | None = None
 
     async def report(self, state: str, advice: str, more: Callable[[], str] = str) -> None:
         """Say that the member is still "waiting for `state`". Call this repeatedly.
