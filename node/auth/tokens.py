@@ -18,6 +18,7 @@ import secrets
 import string
 from collections import OrderedDict
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from esker.node.api.errors import InvalidAuthToken
@@ -31,6 +32,7 @@ _TOKEN = re.compile(rf"([A-Za-z]{{{_LETTERS}}})\.(\d{{1,19}})", re.ASCII)
 _SWEEP_MAX = 1000
 
 
+@dataclass(eq=False)
 class SimpleTokens:
     """The tokens that this member knows, by (digest, index).
 
@@ -40,25 +42,20 @@ class SimpleTokens:
 
     survives_auth_changes = True
 
-    def __init__(
-        self,
-        store: AuthStore,
-        ttl_seconds: float,
-        now: Callable[[], float],
-        applied: Callable[[], int],
-    ) -> None:
-        self._store = store
-        self._ttl_seconds = ttl_seconds
-        self._now = now
-        self._applied = applied
+    store: AuthStore
+    ttl_seconds: float
+    now: Callable[[], float]
+    applied: Callable[[], int]
+
+    def __post_init__(self) -> None:
         self._known: OrderedDict[tuple[bytes, int], tuple[Identity, float]] = OrderedDict()
 
     def admit(self, user: str, digest: bytes, index: int) -> None:
         """Record the token issued to `user` by the entry at `index`."""
-        self._refresh((digest, index), Identity(user, self._store.revision))
+        self._refresh((digest, index), Identity(user, self.store.revision))
 
     def _refresh(self, key: tuple[bytes, int], login: Identity) -> None:
-        self._known[key] = (login, self._now() + self._ttl_seconds)
+        self._known[key] = (login, self.now() + self.ttl_seconds)
         self._known.move_to_end(key)
 
     def identify(self, token: str) -> Identity:
@@ -71,20 +68,20 @@ class SimpleTokens:
         if found is None:
             raise InvalidAuthToken
         login, deadline = found
-        if deadline <= self._now() or not self._store.is_login_valid(*login):
+        if deadline <= self.now() or not self.store.is_login_valid(*login):
             del self._known[key]
             raise InvalidAuthToken
         self._refresh(key, login)
-        return Identity(login.user, self._store.revision)
+        return Identity(login.user, self.store.revision)
 
     def ahead(self, token: str) -> bool:
         """Whether this member has yet to apply the entry that issued the token."""
         text = _TOKEN.fullmatch(token)
-        return text is not None and int(text[2]) > self._applied()
+        return text is not None and int(text[2]) > self.applied()
 
     def sweep(self) -> None:
         """Delete a bounded number of expired tokens."""
-        now = self._now()
+        now = self.now()
         for _ in range(min(_SWEEP_MAX, len(self._known))):
             key, (_, deadline) = next(iter(self._known.items()))
             if deadline > now:

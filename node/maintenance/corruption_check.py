@@ -23,6 +23,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import msgspec
@@ -94,34 +95,29 @@ class Comparison(NamedTuple):
     complete: bool
 
 
+@dataclass(eq=False)
 class CorruptionCheck(Feature):
     """Runs this member's checks, and serves its peers' hash requests.
 
     - `_checked_to`: the revision of the last compaction whose hashes were compared.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        consensus: Consensus,
-        replica: Replica,
-        database: MaintenanceOperations,
-        peer_rpc: PeerRpc,
-    ) -> None:
-        self._config = config
-        self._consensus = consensus
-        self._replica = replica
-        self._members = replica.applier.members
-        self._alarms = replica.applier.alarms
-        self._database = database
-        self._peer_rpc = peer_rpc
+    config: NodeConfig
+    consensus: Consensus
+    replica: Replica
+    database: MaintenanceOperations
+    peer_rpc: PeerRpc
+
+    def __post_init__(self) -> None:
+        self._members = self.replica.applier.members
+        self._alarms = self.replica.applier.alarms
         self._loop = asyncio.get_running_loop()
         self._checked_to = 0
-        peer_rpc.register(PeerMethod.HASH_KV, HashRequest, self._handle_hash)
+        self.peer_rpc.register(PeerMethod.HASH_KV, HashRequest, self._handle_hash)
 
     async def run(self) -> None:
         """Run the configured periodic checks until cancelled."""
-        config = self._config
+        config = self.config
         async with asyncio.TaskGroup() as tasks:
             if config.corrupt_check_time:
                 tasks.create_task(_every(config.corrupt_check_time, self.check_now))
@@ -151,7 +147,7 @@ class CorruptionCheck(Feature):
 
     async def check_now(self) -> None:
         """Run the periodic check, if this member is the leader."""
-        if not self._consensus.is_leader:
+        if not self.consensus.is_leader:
             return
         own = await self._hash(0)
         if own is None:
@@ -160,7 +156,7 @@ class CorruptionCheck(Feature):
         suspects = differing(compared.hashes, len(self._members.list()))
         again = await self._hash(own.revision, own.compact_revision)
         if again is not None and _comparable(again, own) and again.hash != own.hash:
-            suspects.append(self._consensus.member_id)
+            suspects.append(self.consensus.member_id)
         self._alarm([*suspects, *compared.ahead], own)
 
     async def check_compactions(self) -> None:
@@ -168,8 +164,8 @@ class CorruptionCheck(Feature):
         has been done already.
         """
         # Copy the list: another compaction may finish while we wait for the peers.
-        for own in reversed(list(self._replica.store.compaction_hashes)):
-            if not self._consensus.is_leader or own.revision <= self._checked_to:
+        for own in reversed(list(self.replica.store.compaction_hashes)):
+            if not self.consensus.is_leader or own.revision <= self._checked_to:
                 return
             compared = await self._compare(own)
             suspects = differing(compared.hashes, len(self._members.list()))
@@ -185,7 +181,7 @@ class CorruptionCheck(Feature):
             where = {"rev": own.revision, "compacted": own.compact_revision}
             log.error("data inconsistency detected", extra={"member": f"{member:x}", **where})
             request = AlarmRequest(AlarmAction.ACTIVATE, member, AlarmType.CORRUPT)
-            self._consensus.propose(request, _log_alarm_failure, CLUSTER)
+            self.consensus.propose(request, _log_alarm_failure, CLUSTER)
 
     # -- hashes
 
@@ -194,7 +190,7 @@ class CorruptionCheck(Feature):
         in the future, or was removed by a compaction or snapshot.
         """
         try:
-            return await self._database.hash_kv(revision, compact_revision)
+            return await self.database.hash_kv(revision, compact_revision)
         except _UNHASHABLE as error:
             log.info("cannot hash this revision", extra={"rev": revision, "error": str(error)})
             return None
@@ -203,7 +199,7 @@ class CorruptionCheck(Feature):
         if request.revision < 1:
             raise CallFailed(f"revision {request.revision} has no hash")
         value = await self._hash(request.revision, request.compact_revision)
-        store = self._replica.store
+        store = self.replica.store
         if value is None:
             return HashReply(None, 0, store.current_rev, store.compact_rev)
         return HashReply(value.hash, value.compact_revision, store.current_rev, store.compact_rev)
@@ -212,7 +208,7 @@ class CorruptionCheck(Feature):
 
     async def _compare(self, own: HashKV, retry_seconds: float = 0.0) -> Comparison:
         """Collect the peers' hashes, retrying unreachable peers for `retry_seconds` seconds."""
-        own_id = self._consensus.member_id
+        own_id = self.consensus.member_id
         others = [each.ID for each in self._members.list() if own_id != each.ID]
         results = await asyncio.gather(
             *(self._request_hash(each, own, retry_seconds) for each in others)
@@ -232,14 +228,14 @@ class CorruptionCheck(Feature):
         """Return the members that reported a newer revision or compact revision than this leader
         has after a linearizable read. Such a revision cannot have come from the shared log.
         """
-        if not self._consensus.is_leader:
+        if not self.consensus.is_leader:
             return []
         try:
-            await wait_for_result(self._consensus.linearizable)
+            await wait_for_result(self.consensus.linearizable)
         except errors.ApplyError as error:
             log.info("failed to confirm leadership", extra={"error": repr(error)})
             return []
-        store = self._replica.store
+        store = self.replica.store
         return [
             member
             for member, reply in replies.items()
@@ -250,7 +246,7 @@ class CorruptionCheck(Feature):
     async def _request_hash(
         self, member: int, own: HashKV, retry_seconds: float
     ) -> HashReply | None:
-        calls = self._peer_rpc
+        calls = self.peer_rpc
         request = HashRequest(own.revision, own.compact_revision)
         deadline = self._loop.time() + retry_seconds
         while True:

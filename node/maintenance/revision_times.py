@@ -19,6 +19,7 @@ import struct
 import time
 import zlib
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from esker.node.api import errors
 from esker.node.api.timeline import Sample, thin
@@ -67,6 +68,7 @@ class SampleFile:
             os.replace(path, self.path)
 
 
+@dataclass(eq=False)
 class RevisionTimes:
     """One member's samples.
 
@@ -74,25 +76,20 @@ class RevisionTimes:
     - `_saved`: how many of them are in the file, or None if the file must be rewritten.
     """
 
-    def __init__(
-        self,
-        file: SampleFile,
-        consensus: Consensus,
-        revision: Callable[[], int],
-        clock: Callable[[], float] = time.time,
-    ) -> None:
+    file: SampleFile
+    consensus: Consensus
+    revision: Callable[[], int]
+    clock: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
         self.samples: list[Sample] = []
-        self.clock = clock
-        self._file = file
-        self._consensus = consensus
-        self._revision = revision
         self._saved: int | None = None
         self._failing = False
         self._loaded = False
 
     async def load(self) -> None:
         try:
-            self.samples = await asyncio.to_thread(self._file.read)
+            self.samples = await asyncio.to_thread(self.file.read)
         except OSError as error:
             log.warning("cannot read the times of revisions", extra={"error": str(error)})
         self._loaded = True
@@ -108,15 +105,15 @@ class RevisionTimes:
 
     async def sample(self) -> None:
         """Add a sample, unless the current revision cannot be confirmed promptly."""
-        if not self._loaded or not self._consensus.leader:
+        if not self._loaded or not self.consensus.leader:
             return
         began = self.clock()
         with contextlib.suppress(errors.ApplyError, TimeoutError):  # A learner, or no quorum.
             async with asyncio.timeout(SAMPLE_SECONDS):
-                await wait_for_result(self._consensus.linearizable)
+                await wait_for_result(self.consensus.linearizable)
             now = self.clock()
             if 0 <= now - began <= SAMPLE_SECONDS:
-                self._add(now, self._revision())
+                self._add(now, self.revision())
 
     def _add(self, now: float, revision: int) -> None:
         samples = self.samples
@@ -140,7 +137,7 @@ class RevisionTimes:
             return
         self._saved = end
         try:
-            await asyncio.to_thread(self._file.write, samples[start:end], append=start is not None)
+            await asyncio.to_thread(self.file.write, samples[start:end], append=start is not None)
         except OSError as error:
             if not self._failing:
                 log.warning("cannot save the times of revisions", extra={"error": str(error)})

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
 from math import inf
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
@@ -40,67 +41,55 @@ _LEADER_ADVICE = (
 )
 
 
+@dataclass(eq=False)
 class RunningMember:
     """A cluster member. `run` returns after `shutdown.stop()`, and raises after
     `shutdown.fail(error)`.
+
+    `port` accepts clients, using `tls`. For `publish(published)`, see
+    `node.membership.publish`. `tasks` run beside those of the features.
     """
 
-    def __init__(
-        self,
-        parts: Parts,
-        *,
-        wal: WalThread,
-        port: ClientPort,
-        waiting: Waiting,
-        lookout: Lookout,
-        scaling: Scaling | None,
-        tls: Tls | None,
-        shutdown: Shutdown,
-        step_down: StepDown,
-        publish: Callable[[Callable[[], None]], Awaitable[None]],
-        tasks: Sequence[Callable[[], Coroutine[None, None, None]]],
-    ) -> None:
-        """`port` accepts clients, using `tls`. For `publish(published)`, see
-        `node.membership.publish`. `tasks` run beside those of the features.
-        """
-        self.parts = parts
-        self._wal = wal
-        self._port = port
-        self._waiting = waiting
-        self.lookout = lookout
-        self._scaling = scaling
-        self._tls = tls
-        self._shutdown = shutdown
-        self._step_down = step_down
-        self._publish = publish
-        self._tasks = tasks
+    parts: Parts
+    wal: WalThread
+    port: ClientPort
+    waiting: Waiting
+    lookout: Lookout
+    scaling: Scaling | None
+    tls: Tls | None
+    shutdown: Shutdown
+    step_down: StepDown
+    publish: Callable[[Callable[[], None]], Awaitable[None]]
+    tasks: Sequence[Callable[[], Coroutine[None, None, None]]]
+
+    def __post_init__(self) -> None:
         self._published = asyncio.Event()
 
     @property
     def was_removed(self) -> bool:
-        return self._step_down.is_confirmed
+        return self.step_down.is_confirmed
 
     async def run(self, serving: Callable[[], None] = lambda: None) -> None:
         """Run until shutdown. Call `serving` once the member accepts clients."""
-        parts, shutdown = self.parts, self._shutdown
-        self._wal.start()
+        parts, shutdown = self.parts, self.shutdown
+        self.wal.start()
         await parts.driver.start()
         try:
             async with asyncio.TaskGroup() as tasks:
                 running = [tasks.create_task(work) for work in self._work(serving)]
                 await shutdown.begun.wait()
-                if shutdown.error is None and self._scaling is not None:
-                    await self._scaling.prepare_stop()
+                if shutdown.error is None and self.scaling is not None:
+                    await self.scaling.prepare_stop()
                 if shutdown.error is None:
                     members = parts.replica.applier.members
-                    await self._step_down.hand_over(parts.consensus, members, parts.driver)
+                    await self.step_down.hand_over(parts.consensus, members, parts.driver)
                     # Stop watches only now. That fails pending lock and election requests, which
                     # then propose deleting their keys, and a leader drops proposals while it
                     # transfers leadership.
                     parts.watches.internal.stop()
-                    await self._port.stop()
-                    if self._scaling is not None:
-                        await self._until_left(tasks.create_task(self._scaling.leave()))
+                    await self.port.stop()
+                    if self.scaling is not None:
+                        await self._until_left(tasks.create_task(self.scaling.leave()))
                 for task in running:
                     task.cancel()
         finally:
@@ -115,9 +104,9 @@ class RunningMember:
         """
 
         def may_stop() -> bool:
-            if self._shutdown.error is not None or self.was_removed:
+            if self.shutdown.error is not None or self.was_removed:
                 return True
-            return leaving.done() and not self._step_down.begun
+            return leaving.done() and not self.step_down.begun
 
         await wait_until_true(may_stop, inf)
         leaving.cancel()
@@ -125,7 +114,7 @@ class RunningMember:
     def _work(self, serving: Callable[[], None]) -> Sequence[Coroutine[None, None, None]]:
         return (
             *(feature.run() for feature in self.parts.features),
-            *(task() for task in self._tasks),
+            *(task() for task in self.tasks),
             self._stay_published(),
             self._serve_clients(serving),
             self._sweep(),
@@ -136,14 +125,14 @@ class RunningMember:
         if self.lookout.is_repair:
             # Its name tells the leader to promote it, which should wait until it has its copy.
             await wait_until_true(lambda: members.get(own) is not None, inf)
-        await self._publish(self._published.set)
+        await self.publish(self._published.set)
 
     async def _sweep(self) -> None:
         while True:
             await asyncio.sleep(_SWEEP_SECONDS)
             for feature in self.parts.features:
                 feature.sweep()
-            self._port.sweep()
+            self.port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
         """Start accepting clients once this member has its state. A removed member never does."""
@@ -152,14 +141,14 @@ class RunningMember:
             await self._wait_for_state()
             if config.initial_corrupt_check:
                 await parts.corruption_check.check_at_start()
-            if self._step_down.begun:
+            if self.step_down.begun:
                 return
-            await self._waiting.end()
-            await self._port.start(config.client_urls, self._tls)
+            await self.waiting.end()
+            await self.port.start(config.client_urls, self.tls)
             if config.listen_metrics_urls:
-                await self._port.start(config.listen_metrics_urls, self._tls, metrics_only=True)
+                await self.port.start(config.listen_metrics_urls, self.tls, metrics_only=True)
         except (CorruptMember, OSError) as error:
-            self._shutdown.fail(error)
+            self.shutdown.fail(error)
             return
         log.info(
             "ready to serve client requests",  # Wrappers of etcd wait for these words.
@@ -195,9 +184,9 @@ class RunningMember:
 
         while not has_state():
             if consensus.leader:
-                await self._waiting.report("a copy of the data from the leader", _COPY_ADVICE)
+                await self.waiting.report("a copy of the data from the leader", _COPY_ADVICE)
             else:
-                await self._waiting.report("a leader", _LEADER_ADVICE)
+                await self.waiting.report("a leader", _LEADER_ADVICE)
             if self._published.is_set():
                 await asyncio.sleep(_POLL_SECONDS)
                 continue
@@ -207,15 +196,15 @@ class RunningMember:
 
     async def _close(self) -> None:
         parts = self.parts
-        await self._waiting.end()
-        self._step_down.close()
+        await self.waiting.end()
+        self.step_down.close()
         parts.stop()
-        if self._shutdown.error is not None:
-            await self._port.stop(0.0)
+        if self.shutdown.error is not None:
+            await self.port.stop(0.0)
         await parts.driver.stop()
-        await self._wal.stop()
+        await self.wal.stop()
         try:
             parts.replica.backend.close()
         except (BackendFailed, CorruptionError) as error:
-            self._shutdown.fail(error)
+            self.shutdown.fail(error)
         log.info("stopped")

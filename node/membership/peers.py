@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, conflict
@@ -23,6 +24,7 @@ from esker.node.identity.facts import Description, describe, read_description
 from esker.raft.core.errors import Diverged
 
 
+@dataclass(eq=False)
 class Peers:
     """This member's peers.
 
@@ -31,63 +33,52 @@ class Peers:
     - `_heard`: each peer's latest description.
     - `applied()`: the index of the last entry reflected in `members`.
     - `told`: gets the descriptions of processes that want no stream.
+
+    `removed_by_log` is called when this member applies its own removal, and
+    `removed_by_peer` when a peer reports that removal. `diverged` is called when descriptions
+    show that this member must stop.
     """
 
-    def __init__(
-        self,
-        members: Members,
-        identity: MemberIdentity,
-        applied: Callable[[], int],
-        *,
-        description: Callable[[], Description],
-        lineage: Lineage,
-        diverged: Callable[[Diverged], None],
-        told: Callable[[bytes], None],
-        removed_by_log: Callable[[], None],
-        removed_by_peer: Callable[[], None],
-    ) -> None:
-        """`removed_by_log` is called when this member applies its own removal, and
-        `removed_by_peer` when a peer reports that removal. `diverged` is called when descriptions
-        show that this member must stop.
-        """
+    members: Members
+    identity: MemberIdentity
+    applied: Callable[[], int]
+    description: Callable[[], Description]
+    lineage: Lineage
+    diverged: Callable[[Diverged], None]
+    told: Callable[[bytes], None]
+    removed_by_log: Callable[[], None]
+    removed_by_peer: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self.peers: dict[int, list[str]] = {}
-        self._removed_by_peer = removed_by_peer
-        self._told = told
-        self._description = description
-        self._members = members
-        self._own = identity.member_id
-        self._joined_origin = identity.origin
-        self._applied = applied
-        self._removed_by_log = removed_by_log
-        self._newer = Description(0, [Member(ID, peerURLs=urls) for ID, urls in identity.peers])
+        self._own = self.identity.member_id
+        self._joined_origin = self.identity.origin
+        self._newer = Description(
+            0, [Member(ID, peerURLs=urls) for ID, urls in self.identity.peers]
+        )
         self._observers: list[Callable[[], None]] = []
-        self._lineage = lineage
-        self._diverged = diverged
         self._heard: dict[int, Description] = {}
-        lineage.observers.append(self._term_begins)
-        members.observe(self._update)
+        self.lineage.observers.append(self._term_begins)
+        self.members.observe(self._update)
         self._update()
 
     def knows(self, member: int) -> bool:
         return member in self.peers
 
     def is_removed(self, member: int) -> bool:
-        return self._members.is_removed(member)
+        return self.members.is_removed(member)
 
     def observe(self, changed: Callable[[], None]) -> None:
         self._observers.append(changed)
 
     def describe(self) -> bytes:
-        return describe(self._description())
-
-    def told(self, description: bytes) -> None:
-        self._told(description)
+        return describe(self.description())
 
     def was_removed(self, description: bytes) -> None:
         """A recovered cluster has removed all its former members, and has the same ID."""
         with suppress(ValueError):
-            if self._description().is_same_cluster(read_description(description)):
-                self._removed_by_peer()
+            if self.description().is_same_cluster(read_description(description)):
+                self.removed_by_peer()
 
     def learn(self, sender: int, description: bytes) -> None:
         """Adopt `sender`'s description if it is newer than the local log.
@@ -99,8 +90,8 @@ class Peers:
         """
         if not description:
             return
-        newer, own = read_description(description), self._members.origin
-        expected = own if self._members.list() else self._joined_origin
+        newer, own = read_description(description), self.members.origin
+        expected = own if self.members.list() else self._joined_origin
         if newer.origin and expected and newer.origin != expected:
             problem = "belongs to another cluster, which was started with the same URLs and token"
             advice = (
@@ -108,19 +99,19 @@ class Peers:
                 " stop this member, move its data directory and any --wal-dir away, and start it"
             )
             raise ValueError(problem if own else problem + advice)
-        if not own and self._members.list() and sender not in self.peers:
+        if not own and self.members.list() and sender not in self.peers:
             return
         if newer.origin == own:
             self._compare(sender, newer)
-        if newer.index > max(self._applied(), self._newer.index):
+        if newer.index > max(self.applied(), self._newer.index):
             self._newer = newer
             self._update()
 
     def _compare(self, sender: int, theirs: Description) -> None:
         self._heard[sender] = theirs
-        if index := conflict(self._lineage.summary(), theirs.lineage):
+        if index := conflict(self.lineage.summary(), theirs.lineage):
             if error := self._outvoted():
-                self._diverged(error)
+                self.diverged(error)
             raise ValueError(
                 f"has a log that conflicts with this member's at or before entry {index}:"
                 " the cluster has lost writes"
@@ -141,9 +132,9 @@ class Peers:
         The voters may have changed since the logs diverged, so the other side's member list counts
         too, if this member is on it.
         """
-        own, heard = self._lineage.summary(), self._heard
+        own, heard = self.lineage.summary(), self._heard
         against = {peer: at for peer in heard if (at := conflict(own, heard[peer].lineage))}
-        for members in (self._members.list(), *(heard[peer].members for peer in against)):
+        for members in (self.members.list(), *(heard[peer].members for peer in against)):
             voters = {each.ID for each in members if not each.isLearner}
             quorum = sorted(voters & against.keys())
             if len(quorum) > len(voters) // 2 and any(self._own == each.ID for each in members):
@@ -156,8 +147,8 @@ class Peers:
 
     def _update(self) -> None:
         """Recompute the peers after the member list or the description has changed."""
-        members = self._members
-        if members.get(self._own) is not None and self._applied() >= self._newer.index:
+        members = self.members
+        if members.get(self._own) is not None and self.applied() >= self._newer.index:
             self._newer = Description(0, [])
         peers = {each.ID: list(each.peerURLs) for each in members.list()}
         for each in self._newer.members:
@@ -170,4 +161,4 @@ class Peers:
         for changed in self._observers:
             changed()
         if members.is_removed(self._own):
-            self._removed_by_log()
+            self.removed_by_log()

@@ -15,6 +15,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import msgspec
@@ -107,6 +108,7 @@ class ChangeReply(msgspec.Struct, omit_defaults=True):
     why: str = ""
 
 
+@dataclass(eq=False)
 class MemberChanges(Feature):
     """Adds, removes, promotes and updates members.
 
@@ -115,31 +117,22 @@ class MemberChanges(Feature):
     or authentication is disabled, it raises UserEmpty, PermissionDenied or AuthOldRevision.
     """
 
-    def __init__(
-        self,
-        config: NodeConfig,
-        consensus: Consensus,
-        members: Members,
-        access: AccessControl,
-        *,
-        driver: RaftDriver,
-        transport: Transport,
-        peer_rpc: PeerRpc,
-    ) -> None:
-        self._config = config
-        self._consensus = consensus
-        self._members = members
-        self._access = access
-        self._driver = driver
-        self._transport = transport
-        self._peer_rpc = peer_rpc
+    config: NodeConfig
+    consensus: Consensus
+    members: Members
+    access: AccessControl
+    driver: RaftDriver
+    transport: Transport
+    peer_rpc: PeerRpc
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._changing = asyncio.Lock()
         self.promoted_total = 0
         self.promotions_rejected: Counter[type[errors.ApplyError]] = Counter(
             dict.fromkeys(_PROMOTION_REJECTIONS, 0)
         )
-        peer_rpc.register(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
+        self.peer_rpc.register(PeerMethod.CHANGE_MEMBERS, ChangeRequest, self._handle_change)
 
     def metrics(self) -> Iterator[Metric]:
         name = "etcd_server_"
@@ -188,7 +181,7 @@ class MemberChanges(Feature):
         NotLeader.
         """
         async with self._changing:
-            if not self._consensus.is_leader:
+            if not self.consensus.is_leader:
                 raise errors.NotLeader
             await self._change(ChangeKind.ADD, learner, replaces)
 
@@ -199,7 +192,7 @@ class MemberChanges(Feature):
         self._existing(member_id)
         check_peer_urls(peer_urls)
         request = MemberUpdateRequest(member_id, list(peer_urls))
-        response: MembersResponse = await self._consensus.ask(request, caller)
+        response: MembersResponse = await self.consensus.ask(request, caller)
         return response
 
     # -- forwarding to the leader
@@ -208,7 +201,7 @@ class MemberChanges(Feature):
         """Have the leader make the change. If there is none, or it steps down before proposing the
         change, wait for the next one.
         """
-        consensus = self._consensus
+        consensus = self.consensus
         deadline = self._loop.time() + consensus.request_timeout
         while self._loop.time() < deadline:
             with suppress(errors.NotLeader):
@@ -220,9 +213,9 @@ class MemberChanges(Feature):
         raise errors.NoLeader
 
     async def _forward(self, leader: int, request: ChangeRequest) -> MembersResponse:
-        seconds = self._consensus.request_timeout
+        seconds = self.consensus.request_timeout
         try:
-            reply = await self._peer_rpc.call(
+            reply = await self.peer_rpc.call(
                 leader, PeerMethod.CHANGE_MEMBERS, request, ChangeReply, seconds
             )
         except (PeerUnavailable, CallFailed) as error:
@@ -230,34 +223,34 @@ class MemberChanges(Feature):
                 raise errors.RequestTimedOut from error
             # The leader is removing itself. Its peers disconnect as soon as they apply the change,
             # possibly before it has responded.
-            await self._until(lambda: self._members.is_removed(leader))
-            return MembersResponse(listed(self._members))
+            await self._until(lambda: self.members.is_removed(leader))
+            return MembersResponse(listed(self.members))
         if reply.refusal:
             raise _ERRORS.get(reply.refusal, errors.RequestTimedOut)(reply.why)
-        await self._until(lambda: self._consensus.applied_index >= reply.index)
+        await self._until(lambda: self.consensus.applied_index >= reply.index)
         return MembersResponse(reply.members, reply.member)
 
     async def _until(self, applied: Callable[[], bool]) -> None:
-        if not await wait_until_true(applied, self._consensus.request_timeout):
+        if not await wait_until_true(applied, self.consensus.request_timeout):
             raise errors.RequestTimedOut
 
     async def _handle_change(self, request: ChangeRequest) -> ChangeReply:
         """Handle a change forwarded by a peer."""
         try:
-            if not self._consensus.is_leader:
+            if not self.consensus.is_leader:
                 raise errors.NotLeader
             response = await self._lead(request)
         except errors.ApplyError as error:
             return ChangeReply(refusal=type(error).__name__, why=str(error))
-        return ChangeReply(self._consensus.applied_index, response.members, response.member)
+        return ChangeReply(self.consensus.applied_index, response.members, response.member)
 
     # -- on the leader
 
     async def _lead(self, request: ChangeRequest) -> MembersResponse:
         """Check and make a change, one at a time. NotLeader means that nothing was proposed."""
         try:
-            async with asyncio.timeout(self._consensus.request_timeout), self._changing:
-                self._access.require_root(self._access.current(request.caller))
+            async with asyncio.timeout(self.consensus.request_timeout), self._changing:
+                self.access.require_root(self.access.current(request.caller))
                 if request.kind == ChangeKind.ADD:
                     return await self._lead_add(request)
                 if request.kind == ChangeKind.REMOVE:
@@ -269,24 +262,24 @@ class MemberChanges(Feature):
     async def _lead_add(self, request: ChangeRequest) -> MembersResponse:
         urls = request.peerURLs
         check_peer_urls(urls)
-        members = self._members.list()
+        members = self.members.list()
         taken = {url for member in members for url in member.peerURLs}
         if not taken.isdisjoint(urls):
             raise errors.PeerUrlExists
         if request.isLearner:
-            if sum(member.isLearner for member in members) >= self._config.max_learners:
+            if sum(member.isLearner for member in members) >= self.config.max_learners:
                 raise errors.TooManyLearners
-        elif self._config.strict_reconfig_check:
+        elif self.config.strict_reconfig_check:
             check_adding(self._voters())
-        salt = f"{self._consensus.request_id():016x}"
-        member_id = new_id(urls, self._config.initial_cluster_token, salt)
+        salt = f"{self.consensus.request_id():016x}"
+        member_id = new_id(urls, self.config.initial_cluster_token, salt)
         return await self._change(
             ChangeKind.ADD, Member(member_id, peerURLs=urls, isLearner=request.isLearner)
         )
 
     async def _lead_remove(self, member_id: int) -> MembersResponse:
         member = self._existing(member_id)
-        if self._config.strict_reconfig_check and not member.isLearner:
+        if self.config.strict_reconfig_check and not member.isLearner:
             # Do not count the departing voter, even if it is connected. It could help commit the
             # change and then stop, leaving too few connected voters.
             check_quorum(self._voters(without=member_id))
@@ -299,7 +292,7 @@ class MemberChanges(Feature):
                 raise errors.NotLearner
             if not member.name or not self._caught_up(member_id):
                 raise errors.LearnerNotReady
-            if self._config.strict_reconfig_check:
+            if self.config.strict_reconfig_check:
                 # A voter that was promoted a moment ago counts: the learner is running already.
                 reachable = self._connected(member_id, 0.0)
                 check_promoting(self._voters(seconds=0.0), reachable=reachable)
@@ -311,7 +304,7 @@ class MemberChanges(Feature):
         return response
 
     def _existing(self, member_id: int) -> Member:
-        member = self._members.get(member_id)
+        member = self.members.get(member_id)
         if member is None:
             raise errors.MemberNotFound
         return member
@@ -319,19 +312,19 @@ class MemberChanges(Feature):
     def _voters(self, without: int = NONE, seconds: float = _CONNECTED_SECONDS) -> list[Voter]:
         return [
             Voter(bool(member.name), self._connected(member.ID, seconds))
-            for member in self._members.list()
+            for member in self.members.list()
             if not member.isLearner and without != member.ID
         ]
 
     def _connected(self, member_id: int, seconds: float) -> bool:
-        if member_id == self._consensus.member_id:
+        if member_id == self.consensus.member_id:
             return True
-        since = self._transport.active_since(member_id)
+        since = self.transport.active_since(member_id)
         return since is not None and self._loop.time() - since >= seconds
 
     def _caught_up(self, member_id: int) -> bool:
-        matches = self._driver.matches()
-        own, learner = matches.get(self._consensus.member_id), matches.get(member_id)
+        matches = self.driver.matches()
+        own, learner = matches.get(self.consensus.member_id), matches.get(member_id)
         if own is None or learner is None:
             return False
         return learner > 0 and learner >= own * _CAUGHT_UP_SHARE
@@ -341,7 +334,7 @@ class MemberChanges(Feature):
             return conf_change_of(MemberChange(request_id, kind, member, replaces))
 
         response: MembersResponse = await wait_for_result(
-            lambda done: self._consensus.propose_change(change, done)
+            lambda done: self.consensus.propose_change(change, done)
         )
         return response
 

@@ -15,6 +15,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from esker.node.api import errors
 from esker.node.api.messages import Member
@@ -37,27 +38,19 @@ LEAVE_SECONDS = 50.0
 """How long a departing member waits for its removal. The chart's grace period is longer."""
 
 
+@dataclass(eq=False)
 class Scaling(Feature):
     """`description()` is this member's."""
 
-    def __init__(
-        self,
-        source: SpecSource,
-        consensus: Consensus,
-        members: Members,
-        changes: MemberChanges,
-        *,
-        transport: Transport,
-        ports: PeerPorts,
-        description: Callable[[], Description],
-    ) -> None:
-        self._source = source
-        self._consensus = consensus
-        self._members = members
-        self._changes = changes
-        self._transport = transport
-        self._ports = ports
-        self._description = description
+    source: SpecSource
+    consensus: Consensus
+    members: Members
+    changes: MemberChanges
+    transport: Transport
+    ports: PeerPorts
+    description: Callable[[], Description]
+
+    def __post_init__(self) -> None:
         self._now = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
 
@@ -65,17 +58,17 @@ class Scaling(Feature):
         """Follow the spec until canceled."""
         known = None
         while True:
-            await self._source.poll()
-            spec = self._source.spec
+            await self.source.poll()
+            spec = self.source.spec
             if spec is not None and spec != known:
                 known = spec
-                members = self._members.list()
+                members = self.members.list()
                 if members and not any(spec.lists(member) for member in members):
                     log.warning(
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
                     )
-            if (spec := self._source.current) and self._consensus.is_leader:
+            if (spec := self.source.current) and self.consensus.is_leader:
                 try:
                     await self._add_next(spec)
                     await self._remove_next(spec)
@@ -85,8 +78,8 @@ class Scaling(Feature):
 
     async def prepare_stop(self) -> None:
         """Find out whether this member departs. If so, hand any leadership to one that stays."""
-        await self._source.catch_up()
-        if (spec := self._source.spec) and self._own_if_unlisted(spec):
+        await self.source.catch_up()
+        if (spec := self.source.spec) and self._own_if_unlisted(spec):
             with suppress(errors.ApplyError):  # `leave` tries again.
                 await self._hand_over(spec)
 
@@ -96,7 +89,7 @@ class Scaling(Feature):
         Kubernetes stops all departing pods at once, and the rest could be left without a quorum.
         """
         deadline = self._now() + LEAVE_SECONDS
-        while (spec := self._source.spec) and (own := self._own_if_unlisted(spec)):
+        while (spec := self.source.spec) and (own := self._own_if_unlisted(spec)):
             try:
                 await self._remove(own, spec)
             except errors.ApplyError as error:
@@ -110,19 +103,19 @@ class Scaling(Feature):
                 await asyncio.sleep(STEP_SECONDS)
 
     async def _add_next(self, spec: Spec) -> None:
-        members = self._members.list()
+        members = self.members.list()
         for member in members:
             if member.isLearner and spec.lists(member) and self._is_connected(member):
                 with suppress(errors.LearnerNotReady):
-                    await self._changes.promote(member.ID, CLUSTER)
+                    await self.changes.promote(member.ID, CLUSTER)
                     log.info("promoted a member", extra=_fields(member))
                 return
-        taken, own = urls_of(members), self._description()
+        taken, own = urls_of(members), self.description()
         wanted = {urls[0]: urls for urls in spec.members.values() if taken.isdisjoint(urls)}
-        for offer, url in await ask(self._ports, wanted):
+        for offer, url in await ask(self.ports, wanted):
             if offer.is_offer_to(own) and not offer.replaces:
                 learner = Member(offer.new_id, peerURLs=list(wanted[url]), isLearner=True)
-                await self._changes.admit(learner)
+                await self.changes.admit(learner)
                 log.info("added a member as a learner", extra=_fields(learner))
                 return
             if offer.members and not offer.is_same_cluster(own):
@@ -133,7 +126,7 @@ class Scaling(Feature):
 
     async def _remove_next(self, spec: Spec) -> None:
         """Wait until all listed members vote. A mistyped URL then costs no member."""
-        members = self._members.list()
+        members = self.members.list()
         voting = urls_of(member for member in members if not member.isLearner)
         unlisted = [member for member in members if not spec.lists(member)]
         if unlisted and all(voting.intersection(urls) for urls in spec.members.values()):
@@ -150,34 +143,34 @@ class Scaling(Feature):
 
     async def _is_dropped_by_quorum(self, member: Member) -> bool:
         """Each machine may have its own copy of the spec, and the leader's may be out of date."""
-        own = self._description()
+        own = self.description()
         urls = urls_of(voter for voter in own.voters if own.member != voter.ID)
-        states = [own, *(report.state for report in await ask(self._ports, urls))]
+        states = [own, *(report.state for report in await ask(self.ports, urls))]
         agreeing = {s.member for s in states if s.is_same_cluster(own) and member.ID in s.unlisted}
         return own.is_quorum(agreeing)
 
     async def _hand_over(self, spec: Spec) -> None:
-        if self._consensus.is_leader:
-            voters = [each for each in self._members.list() if not each.isLearner]
+        if self.consensus.is_leader:
+            voters = [each for each in self.members.list() if not each.isLearner]
             staying = [each for each in voters if spec.lists(each)]
             if not any(map(self._is_connected, staying)):
                 raise errors.Unhealthy
-            await self._consensus.transfer_leadership(max(staying, key=self._is_connected).ID)
+            await self.consensus.transfer_leadership(max(staying, key=self._is_connected).ID)
 
     async def _remove(self, member: Member, spec: Spec) -> None:
-        if self._consensus.member_id == member.ID:
+        if self.consensus.member_id == member.ID:
             await self._hand_over(spec)
         with suppress(errors.MemberNotFound):  # The leader and the member itself both try.
-            await self._changes.remove(member.ID, CLUSTER)
+            await self.changes.remove(member.ID, CLUSTER)
             log.info("removed a member that the cluster spec does not list", extra=_fields(member))
 
     def _own_if_unlisted(self, spec: Spec) -> Member | None:
-        own = self._members.get(self._consensus.member_id)
+        own = self.members.get(self.consensus.member_id)
         return None if own is None or spec.lists(own) else own
 
     def _is_connected(self, member: Member) -> bool:
-        is_own = self._consensus.member_id == member.ID
-        return is_own or self._transport.active_since(member.ID) is not None
+        is_own = self.consensus.member_id == member.ID
+        return is_own or self.transport.active_since(member.ID) is not None
 
 
 def _fields(member: Member) -> dict[str, str]:

@@ -20,6 +20,7 @@ import ssl
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -81,6 +82,7 @@ async def listen_tls(
     return TlsListener(tls, new_protocol, sockets, full, plaintext=plaintext)
 
 
+@dataclass(eq=False)
 class TlsListener:
     """Like an asyncio.Server, it has `sockets` and `close()`.
 
@@ -89,26 +91,19 @@ class TlsListener:
     - `_pending`: the tasks of unfinished handshakes, oldest first.
     """
 
-    def __init__(
-        self,
-        tls: Tls,
-        new_protocol: Callable[[], asyncio.Protocol],
-        sockets: list[socket.socket],
-        full: Callable[[], bool],
-        *,
-        plaintext: bool = False,
-    ) -> None:
-        self._plaintext = plaintext
-        self.sockets = sockets
-        self._tls = tls
-        self._new_protocol = new_protocol
-        self._full = full
+    tls: Tls
+    new_protocol: Callable[[], asyncio.Protocol]
+    sockets: list[socket.socket]
+    full: Callable[[], bool]
+    plaintext: bool = False
+
+    def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._pending: dict[asyncio.Task[None], None] = {}
         self._warnings: dict[str, ThrottledWarnings] = defaultdict(
             lambda: ThrottledWarnings(log, self._loop.time)
         )
-        self._acceptors = [self._loop.create_task(self._accept(each)) for each in sockets]
+        self._acceptors = [self._loop.create_task(self._accept(each)) for each in self.sockets]
 
     @property
     def pending(self) -> int:
@@ -148,7 +143,7 @@ class TlsListener:
 
     def _make_room(self) -> None:
         """Drop the oldest handshake if another one would not fit."""
-        if (self.pending >= PENDING_SPARE and self._full()) or self.pending >= PENDING_MAX:
+        if (self.pending >= PENDING_SPARE and self.full()) or self.pending >= PENDING_MAX:
             oldest = next(iter(self._pending))
             del self._pending[oldest]
             oldest.cancel()
@@ -170,7 +165,7 @@ class TlsListener:
             return
         if first == TLS_HANDSHAKE:
             await self._handshake(connection, host)
-        elif first and self._plaintext:
+        elif first and self.plaintext:
             await self._accept_plaintext(connection)
         elif first:
             self._warn("plain", "%s sent plaintext to a TLS port", host)
@@ -183,7 +178,7 @@ class TlsListener:
         assert task is not None
         self._pending.pop(task, None)  # From here on, the protocol counts the connection.
         try:
-            await self._loop.connect_accepted_socket(self._new_protocol, connection)
+            await self._loop.connect_accepted_socket(self.new_protocol, connection)
         except OSError:  # The client has already reset the connection.
             connection.close()
 
@@ -195,7 +190,7 @@ class TlsListener:
             await self._loop.connect_accepted_socket(
                 lambda: _HandshakeDone(partial(self._hand_over, host, task)),
                 connection,
-                ssl=self._tls.context(),
+                ssl=self.tls.context(),
                 ssl_handshake_timeout=HANDSHAKE_SECONDS,
             )
         except OSError as error:
@@ -222,12 +217,12 @@ class TlsListener:
     def _hand_over(self, host: str, task: asyncio.Task[Any], transport: Any) -> None:
         """Hand a connection to its protocol, unless its certificate is rejected."""
         self._pending.pop(task, None)
-        why = self._tls.revocation(transport) or self._tls.name_mismatch(certificate_of(transport))
+        why = self.tls.revocation(transport) or self.tls.name_mismatch(certificate_of(transport))
         if why:
             self._warn("certificate", "rejected %s: %s", host, why)
             transport.abort()
             return
-        protocol = self._new_protocol()
+        protocol = self.new_protocol()
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
 

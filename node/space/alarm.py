@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
+from dataclasses import dataclass
 
 from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, EmptyMessage
 from esker.node.apply.alarm import Alarms
@@ -35,6 +36,7 @@ alarm would flap with every write. Without the second, one oversized write would
 """
 
 
+@dataclass(eq=False)
 class SpaceAlarm(Feature):
     """Proposes raising and clearing alarms.
 
@@ -42,22 +44,16 @@ class SpaceAlarm(Feature):
     - `_needed`: the bytes of the write that raised this member's alarm; 0 if unknown.
     """
 
-    def __init__(
-        self,
-        quota: Quota,
-        consensus: Consensus,
-        alarms: Alarms,
-        admission: Admission,
-        peer_rpc: PeerRpc,
-    ) -> None:
-        self._quota = quota
-        self._consensus = consensus
-        self._alarms = alarms
-        self._admission = admission
-        self._peer_rpc = peer_rpc
+    quota: Quota
+    consensus: Consensus
+    alarms: Alarms
+    admission: Admission
+    peer_rpc: PeerRpc
+
+    def __post_init__(self) -> None:
         self._proposed = False
         self._needed = 0
-        admission.full_observers.append(self._raise)
+        self.admission.full_observers.append(self._raise)
 
     async def run(self) -> None:
         """Clear alarms whose cause has ended, until the task is cancelled."""
@@ -67,8 +63,8 @@ class SpaceAlarm(Feature):
 
     async def check(self) -> None:
         """Clear the alarms that this member is responsible for, if there is room."""
-        consensus = self._consensus
-        for member in self._alarms.out_of_space():
+        consensus = self.consensus
+        for member in self.alarms.out_of_space():
             is_own = member == consensus.member_id
             if not self._has_room(self._needed if is_own else 0) or self._proposed:
                 continue
@@ -78,23 +74,23 @@ class SpaceAlarm(Feature):
                 self._propose(AlarmAction.DEACTIVATE, member)
 
     def _has_room(self, needed: int) -> bool:
-        quota = self._quota.bytes
+        quota = self.quota.bytes
         wanted = min(max(needed, ROOM_SHARE_MIN * quota), ROOM_SHARE_MAX * quota)
-        return self._admission.room() > wanted
+        return self.admission.room() > wanted
 
     async def _is_down(self, member: int) -> bool:
         """Ask the member, because its connection stays open if it hangs or loses power."""
         try:
             with suppress(CallFailed):  # A rejection is a response too.
-                call = self._peer_rpc.call
+                call = self.peer_rpc.call
                 await call(member, PeerMethod.STATUS, EmptyMessage(), object, DOWN_SECONDS)
         except PeerUnavailable:
             return True
         return False
 
     def _raise(self, needed: int) -> None:
-        member = self._consensus.member_id
-        if not self._proposed and not self._alarms.raised(member, AlarmType.NOSPACE):
+        member = self.consensus.member_id
+        if not self._proposed and not self.alarms.raised(member, AlarmType.NOSPACE):
             log.warning(
                 "quota exceeded; raising the NOSPACE alarm", extra={"member": f"{member:x}"}
             )
@@ -104,11 +100,11 @@ class SpaceAlarm(Feature):
     def _propose(self, action: AlarmAction, member: int) -> None:
         self._proposed = True
         request = AlarmRequest(action, member, AlarmType.NOSPACE)
-        self._consensus.propose(request, self._proposal_done, CLUSTER)
+        self.consensus.propose(request, self._proposal_done, CLUSTER)
 
     def _proposal_done(self, result: object) -> None:
         self._proposed = False
         if isinstance(result, Exception):
             log.warning("failed to update the NOSPACE alarm", extra={"error": repr(result)})
-        elif not self._alarms.nospace:
+        elif not self.alarms.nospace:
             self._needed = 0

@@ -11,6 +11,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from esker.node.api.errors import ApplyError
@@ -32,6 +33,7 @@ MAIN_SHARE = 0.5
 PREFIX_LENGTH_MAX = 200
 
 
+@dataclass(eq=False)
 class SpaceDiagnosis(Feature):
     """Explains the current NOSPACE alarm.
 
@@ -40,20 +42,14 @@ class SpaceDiagnosis(Feature):
     - `_next`: the earliest time for the next analysis.
     """
 
-    def __init__(
-        self,
-        quota: Quota,
-        replica: Replica,
-        database: MaintenanceOperations,
-        reports: SpaceReports,
-        access: AccessControl,
-    ) -> None:
-        self._quota = quota
-        self._replica = replica
-        self._alarms = replica.applier.alarms
-        self._database = database
-        self._reports = reports
-        self._access = access
+    quota: Quota
+    replica: Replica
+    database: MaintenanceOperations
+    reports: SpaceReports
+    access: AccessControl
+
+    def __post_init__(self) -> None:
+        self._alarms = self.replica.applier.alarms
         self._found: dict[str, str] = {}
         self._next = 0.0
         self._compacted: int | None = None
@@ -67,15 +63,15 @@ class SpaceDiagnosis(Feature):
         if self._alarms.nospace and not self._alarms.out_of_space():
             return {}
         facts = self._known()
-        if self._access.enabled:
+        if self.access.enabled:
             facts.pop("largest_prefix", None)
         return facts
 
     def _known(self) -> dict[str, str]:
-        facts = {"quota": str(self._quota.bytes), "in_use": str(self._database.size().in_use)}
+        facts = {"quota": str(self.quota.bytes), "in_use": str(self.database.size().in_use)}
         if members := self._alarms.out_of_space():
             facts["raised_by"] = ",".join(f"{member:x}" for member in members)
-        is_current = self._compacted == self._replica.store.finished_compact_rev
+        is_current = self._compacted == self.replica.store.finished_compact_rev
         return facts | self._found if is_current else facts
 
     async def run(self) -> None:
@@ -85,16 +81,14 @@ class SpaceDiagnosis(Feature):
             await asyncio.sleep(CHECK_SECONDS)
             if not self._alarms.nospace:
                 self._compacted = None
-            elif (
-                self._compacted != self._replica.store.finished_compact_rev and now() >= self._next
-            ):
+            elif self._compacted != self.replica.store.finished_compact_rev and now() >= self._next:
                 await self._explain()
                 self._next = now() + REANALYZE_SECONDS
 
     async def _explain(self) -> None:
-        compacted = self._replica.store.finished_compact_rev
+        compacted = self.replica.store.finished_compact_rev
         try:
-            _, report = await self._reports.report(b"", progress=False, fresh=True)
+            _, report = await self.reports.report(b"", progress=False, fresh=True)
         except ApplyError as error:
             log.warning("failed to analyze the database", extra={"error": str(error)})
             return

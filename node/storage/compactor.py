@@ -14,6 +14,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from prometheus_client import Metric
@@ -50,6 +51,7 @@ class _Item(NamedTuple):
     done: Callable[[], None] | None
 
 
+@dataclass(eq=False)
 class Compactor(Feature):
     """Runs compaction jobs in the order they were applied.
 
@@ -57,20 +59,13 @@ class Compactor(Feature):
     - `_generation`: incremented when the store is replaced, which abandons the running job.
     """
 
-    def __init__(
-        self,
-        backend: Backend,
-        *,
-        batch_rows: int,
-        pause_seconds: float,
-        histograms: Histograms,
-        hit: Callable[[str], None],
-    ) -> None:
-        self._backend = backend
-        self._batch_rows = batch_rows
-        self._pause = pause_seconds
-        self._histograms = histograms
-        self._hit = hit
+    backend: Backend
+    batch_rows: int
+    pause_seconds: float
+    histograms: Histograms
+    hit: Callable[[str], None]
+
+    def __post_init__(self) -> None:
         self._queue: deque[_Item] = deque()
         self._wake = asyncio.Event()
         self._running: _Item | None = None
@@ -128,39 +123,39 @@ class Compactor(Feature):
     async def _compact(self, job: Any, generation: int) -> None:
         loop = asyncio.get_running_loop()
         await self._flush()
-        self._hit("compaction.scheduled_durable")
+        self.hit("compaction.scheduled_durable")
         started = loop.time()
         await self._delete_rows(job, generation)
         if generation == self._generation:
             await self._flush()
-            self._hit("compaction.finished_durable")
+            self.hit("compaction.finished_durable")
             took_ms = (loop.time() - started) * 1e3
-            self._histograms.compaction_whole.observe(took_ms)
+            self.histograms.compaction_whole.observe(took_ms)
             log.info("finished compaction", extra={"rev": job.revision, "took_ms": round(took_ms)})
 
     async def _delete_rows(self, job: Any, generation: int) -> None:
         """Delete a job's rows in slices, with a longer pause after every `batch_rows` rows."""
         loop = asyncio.get_running_loop()
-        left, wanted = self._batch_rows, SLICE_ROWS_MIN
-        applied, quiet_at = self._backend.applied(), loop.time() + QUIET_SECONDS
+        left, wanted = self.batch_rows, SLICE_ROWS_MIN
+        applied, quiet_at = self.backend.applied(), loop.time() + QUIET_SECONDS
         while generation == self._generation:
             rows = min(wanted, left, SLICE_ROWS_MAX)
             before, had_deleted = loop.time(), job.deleted
             finished = job.step(rows)
             now, backlog = loop.time(), job.backlog
-            self._histograms.compaction_pause.observe((now - before) * 1e3)
+            self.histograms.compaction_pause.observe((now - before) * 1e3)
             self.rows_deleted += job.deleted - had_deleted
             if finished:
                 return
-            if applied != self._backend.applied():
-                applied, quiet_at = self._backend.applied(), now + QUIET_SECONDS
+            if applied != self.backend.applied():
+                applied, quiet_at = self.backend.applied(), now + QUIET_SECONDS
             pause = SLICE_PAUSE_SECONDS if now < quiet_at and not self._queue else 0.0
             left -= rows
             if not left:
-                left, pause = self._batch_rows, self._pause
+                left, pause = self.batch_rows, self.pause_seconds
             await asyncio.sleep(pause)
             late = loop.time() - now - pause
             wanted = max(SLICE_ROWS_MIN, int(late * ROWS_PER_SECOND)) + 2 * (job.backlog - backlog)
 
     async def _flush(self) -> None:
-        await wait_for_callback(self._backend.force_commit)
+        await wait_for_callback(self.backend.force_commit)

@@ -94,7 +94,7 @@ _OPERATOR = (
         "rule 1: the leader does not check the caller of a forwarded change",
         (
             "node.membership.reconfigure:MemberChanges._lead",
-            "self._access.require_root(self._access.current(request.caller))",
+            "self.access.require_root(self.access.current(request.caller))",
             "pass",
         ),
     ),

@@ -245,7 +245,7 @@ class Simulation:
         for member in cluster.living():
             # A compaction pauses for 50 ms after every few rows. With hundreds of rows left, that
             # would only slow the run down.
-            member.parts.replica.compactor._pause = 0.0
+            member.parts.replica.compactor.pause_seconds = 0.0
         await self._until("all compactions are finished", self._compacted)
         self._compare_states()
         for task in background:

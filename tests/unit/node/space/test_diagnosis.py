@@ -75,8 +75,8 @@ class Full:
         monkeypatch.setattr(parts.replica.backend, "size", lambda: size)
         self.reports = Reports()
         explanation = parts.space_diagnosis
-        monkeypatch.setattr(explanation, "_reports", self.reports)
-        monkeypatch.setattr(explanation, "_database", parts.replica.backend)
+        monkeypatch.setattr(explanation, "reports", self.reports)
+        monkeypatch.setattr(explanation, "database", parts.replica.backend)
         self.explanation: SpaceDiagnosis = explanation
 
     async def set_alarm(self, action: AlarmAction) -> None:
