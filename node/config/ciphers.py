@@ -5,8 +5,6 @@ Only suites up to TLS 1.2 are configurable. The three TLS 1.3 suites are all sec
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 _EXCHANGES = {"RSA": "", "ECDHE_RSA": "ECDHE-RSA-", "ECDHE_ECDSA": "ECDHE-ECDSA-"}
 _CIPHERS = {
     "AES_128_CBC_SHA": "AES128-SHA",
@@ -21,13 +19,11 @@ _WITH_CURVES = {
 }
 
 
-def _names() -> Iterator[tuple[str, str]]:
-    for exchange, prefix in _EXCHANGES.items():
-        for cipher, name in (_CIPHERS | (_WITH_CURVES if prefix else {})).items():
-            yield f"TLS_{exchange}_WITH_{cipher}", prefix + name
-
-
-OPENSSL_NAMES = dict(_names())
+OPENSSL_NAMES = {
+    f"TLS_{exchange}_WITH_{cipher}": prefix + name
+    for exchange, prefix in _EXCHANGES.items()
+    for cipher, name in (_CIPHERS | (_WITH_CURVES if prefix else {})).items()
+}
 """OpenSSL names by IANA name."""
 
 TLS13_NAMES = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import jwt
@@ -64,11 +65,8 @@ def read_signing(text: str) -> Signing:
 
 
 def _read(name: str, path: str) -> bytes:
-    if not path:
-        return b""
     try:
-        with open(path, "rb") as file:
-            return file.read()
+        return Path(path).read_bytes() if path else b""
     except OSError as error:
         raise ValueError(f"{name}: cannot read {path}: {error.strerror}") from None
 
@@ -77,36 +75,29 @@ def _pair(method: str, private: bytes, public: bytes) -> tuple[Any, Any]:
     """Return (public key, private key). Raises ValueError unless they match each other and the
     method.
     """
-    secret = _private_key(method, private) if private else None
-    known = _public_key(method, public) if public else None
-    if secret is None and known is None:
-        raise ValueError(f"{method} requires priv-key, or pub-key to only verify tokens")
-    if secret is not None:
-        if known is not None and known != secret.public_key():
-            raise ValueError("pub-key does not match priv-key")
+    secret = known = None
+    if private:
+        try:
+            secret = load_pem_private_key(private, None)
+        except (ValueError, TypeError, jwt.PyJWTError):
+            raise ValueError("priv-key is not an unencrypted PEM private key") from None
         known = secret.public_key()
+        _require(method, known)
+    if public:
+        try:
+            if b"BEGIN CERTIFICATE" in public:
+                given: Any = load_pem_x509_certificate(public).public_key()
+            else:
+                given = load_pem_public_key(public)
+        except ValueError:
+            raise ValueError("pub-key is not a PEM public key or certificate") from None
+        _require(method, given)
+        if known is not None and known != given:
+            raise ValueError("pub-key does not match priv-key")
+        known = given
+    if known is None:
+        raise ValueError(f"{method} requires priv-key, or pub-key to only verify tokens")
     return known, secret
-
-
-def _private_key(method: str, text: bytes) -> Any:
-    try:
-        key = load_pem_private_key(text, None)
-    except (ValueError, TypeError, jwt.PyJWTError):
-        raise ValueError("priv-key is not an unencrypted PEM private key") from None
-    _require(method, key.public_key())
-    return key
-
-
-def _public_key(method: str, text: bytes) -> Any:
-    try:
-        if b"BEGIN CERTIFICATE" in text:
-            key: Any = load_pem_x509_certificate(text).public_key()
-        else:
-            key = load_pem_public_key(text)
-    except ValueError:
-        raise ValueError("pub-key is not a PEM public key or certificate") from None
-    _require(method, key)
-    return key
 
 
 def _require(method: str, key: Any) -> None:

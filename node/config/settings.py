@@ -59,13 +59,12 @@ def _quota_bytes(value: str) -> int:
     return number if number > 0 else NO_QUOTA_BYTES
 
 
-def _compaction_mode(value: str) -> str:
-    return values.choice("periodic", "revision", "space")(value) if value else ""
+def _choice_or_empty(*words: str) -> Callable[[str], str]:
+    return lambda value: value and values.choice(*words)(value)
 
 
-def _tls_version(value: str) -> str:
-    """An empty value leaves the version to TLS negotiation."""
-    return values.choice("TLS1.2", "TLS1.3")(value) if value else ""
+_tls_version = _choice_or_empty("TLS1.2", "TLS1.3")
+"""An empty value leaves the version to TLS negotiation."""
 
 
 def _flag(group: str, read: Callable[[str], Any], default: Any, description: str) -> Any:
@@ -90,13 +89,13 @@ class NodeConfig:
 
     name: str = _member(values.name, "default", "name of this member")
     data_dir: str = _member(
-        values.text,
+        str,
         "",
         "data directory; if empty, <name>.esker, or <name>.etcd if only that exists",
     )
-    wal_dir: str = _member(values.text, "", "WAL directory; inside the data directory if empty")
+    wal_dir: str = _member(str, "", "WAL directory; inside the data directory if empty")
     config_file: str = _member(
-        values.text, "", "TOML file of flags, or an etcd YAML file, which replaces all flags"
+        str, "", "TOML file of flags, or an etcd YAML file, which replaces all flags"
     )
     listen_client_urls: tuple[str, ...] = _member(
         values.client_urls, LOCAL_CLIENT, "URLs to listen on for clients, including unix(s)://"
@@ -147,7 +146,7 @@ class NodeConfig:
         values.boolean, True, "if the data is damaged or lost, get a fresh copy from the peers"
     )
     cluster_spec: str = _cluster(
-        values.text,
+        str,
         "",
         "a YAML file, or configmap:NAME, with the members that the cluster adds and removes itself",
     )
@@ -174,13 +173,13 @@ class NodeConfig:
         _default_for_zero(10_000), 10_000, "number of changes that triggers an earlier commit"
     )
     auto_compaction_mode: str = _store(
-        _compaction_mode,
+        _choice_or_empty("periodic", "revision", "space"),
         "",
         "periodic, revision or space (keep the history that fits in the quota); space if neither"
         " mode nor retention is set",
     )
     auto_compaction_retention: str = _store(
-        values.text, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
+        str, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
     )
     auto_compaction_quota_percent: int = _store(
         values.integer(10, 70),
@@ -230,14 +229,14 @@ class NodeConfig:
         values.boolean, True, "checkpoints are always persisted, so false disables them"
     )
 
-    cert_file: str = _tls(values.text, "", "server certificate for client connections")
-    key_file: str = _tls(values.text, "", "private key for --cert-file")
+    cert_file: str = _tls(str, "", "server certificate for client connections")
+    key_file: str = _tls(str, "", "private key for --cert-file")
     auto_tls: bool = _tls(
         values.boolean, False, "generate a self-signed certificate if none is set"
     )
     client_cert_auth: bool = _tls(values.boolean, False, "require client certificates")
-    trusted_ca_file: str = _tls(values.text, "", "CA bundle for verifying client certificates")
-    client_crl_file: str = _tls(values.text, "", "revocation list (CRL) for client certificates")
+    trusted_ca_file: str = _tls(str, "", "CA bundle for verifying client certificates")
+    client_crl_file: str = _tls(str, "", "revocation list (CRL) for client certificates")
     client_cert_allowed_cn: tuple[str, ...] = _tls(
         values.words, (), "accept only client certificates with one of these common names"
     )
@@ -245,24 +244,20 @@ class NodeConfig:
         values.words, (), "accept only client certificates that are valid for one of these hosts"
     )
 
-    peer_cert_file: str = _peer_tls(values.text, "", "certificate for peer connections")
-    peer_key_file: str = _peer_tls(values.text, "", "private key for --peer-cert-file")
+    peer_cert_file: str = _peer_tls(str, "", "certificate for peer connections")
+    peer_key_file: str = _peer_tls(str, "", "private key for --peer-cert-file")
     peer_client_cert_file: str = _peer_tls(
-        values.text, "", "separate certificate for outgoing peer connections"
+        str, "", "separate certificate for outgoing peer connections"
     )
-    peer_client_key_file: str = _peer_tls(
-        values.text, "", "private key for --peer-client-cert-file"
-    )
+    peer_client_key_file: str = _peer_tls(str, "", "private key for --peer-client-cert-file")
     peer_auto_tls: bool = _peer_tls(
         values.boolean,
         False,
         "generate a self-signed certificate if none is set; peers are not verified",
     )
     peer_client_cert_auth: bool = _peer_tls(values.boolean, False, "require peer certificates")
-    peer_trusted_ca_file: str = _peer_tls(
-        values.text, "", "CA bundle for verifying peer certificates"
-    )
-    peer_crl_file: str = _peer_tls(values.text, "", "revocation list (CRL) for peer certificates")
+    peer_trusted_ca_file: str = _peer_tls(str, "", "CA bundle for verifying peer certificates")
+    peer_crl_file: str = _peer_tls(str, "", "revocation list (CRL) for peer certificates")
     peer_cert_allowed_cn: tuple[str, ...] = _peer_tls(
         values.words, (), "accept only peer certificates with one of these common names"
     )
@@ -284,7 +279,7 @@ class NodeConfig:
     )
 
     auth_token: str = _access(
-        values.text, "simple", "token type: simple, or jwt,sign-method=,pub-key=,priv-key=,ttl="
+        str, "simple", "token type: simple, or jwt,sign-method=,pub-key=,priv-key=,ttl="
     )
     auth_token_ttl: int = _access(
         _default_for_zero(300), 300, "seconds until an unused simple token expires"

@@ -25,10 +25,6 @@ UNIX_SCHEMES = ("unix", "unixs")
 """URL schemes for Unix sockets, without and with TLS."""
 
 
-def text(value: str) -> str:
-    return value
-
-
 def name(value: str) -> str:
     """A string that is sent to peers, so it must be valid UTF-8 (unlike a path)."""
     try:
@@ -165,12 +161,10 @@ def binds(url: str) -> bool:
     if unix_path(url):
         return True
     host = urlsplit(url).hostname or ""
-    if host == "localhost":
-        return True
     try:
         ipaddress.ip_address(host)
     except ValueError:
-        return False
+        return host == "localhost"
     return True
 
 

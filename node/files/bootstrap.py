@@ -19,7 +19,7 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgpack
 
@@ -35,7 +35,7 @@ from esker.node.runtime.failpoint import Hit, ignore
 from esker.raft.core.types import ConfState, HardState, Position, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.replay import WalState
-from esker.raft.wal.snapshotter import SnapshotFile, Snapshotter
+from esker.raft.wal.snapshotter import Snapshotter
 from esker.raft.wal.wal import Wal
 
 log = logging.getLogger("esker.bootstrap")
@@ -159,14 +159,6 @@ class Directories(NamedTuple):
         )
 
 
-class WalFiles(Protocol):
-    """Creates and opens logs, as the class `Wal` does."""
-
-    def create(self, disk: Disk, path: str, metadata: bytes, *, hit: Hit) -> Wal: ...
-
-    def open(self, disk: Disk, path: str, *, hit: Hit) -> tuple[Wal, WalState]: ...
-
-
 class Opener(NamedTuple):
     """How to open the WAL, the database and the snapshots. The simulation substitutes its own.
 
@@ -177,7 +169,7 @@ class Opener(NamedTuple):
 
     disk: Disk
     backend: Callable[[str], LmdbBackend]
-    wal: WalFiles
+    wal: type[Wal]
     faults: Callable[[str, Snapshot], list[str]]
     hit: Hit = ignore
     observe_snapshot: Callable[[float, float], None] = lambda synced, whole: None
@@ -224,7 +216,28 @@ async def open_data(
         return await reopen_data(config, opener)
     make_directory(disk, os.path.dirname(directories.wal))
     make_directory(disk, directories.backend)
-    return _create(config, opener, directories, joining, source=source, floor=floor, origin=origin)
+    backend = opener.backend(directories.backend)
+    if (index := backend.applied()[0]) > FIRST_INDEX:
+        backend.close()
+        raise DataLost(
+            f"{directories.backend} contains a database at index {index}, but there is no WAL in"
+            f" {directories.wal}"
+        )
+    if joining is not None:
+        identity, state = joining, WalState(b"", HardState(), Snapshot(), [])
+    else:
+        identity, state = _write_initial_state(config, backend, source, origin)
+        # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
+        backend.close()
+        backend = opener.backend(directories.backend)
+        if backend.applied() != (FIRST_INDEX, FIRST_TERM):
+            raise BootstrapError(f"failed to write the initial state to {directories.backend}")
+    identity = identity._replace(floor=floor)
+    state = state._replace(metadata=identity.pack())
+    wal = opener.wal.create(disk, directories.wal, state.metadata, hit=opener.hit)
+    if joining is None:
+        wal.append(state.hard_state, [], state.snapshot, sync=True)
+    return Opened(identity, wal, state, backend, opener.snapshotter(directories))
 
 
 def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
@@ -241,18 +254,6 @@ def lock_member(config: NodeConfig, disk: Disk) -> DiskLock:
         ) from error
 
 
-def _open_unused(opener: Opener, directories: Directories) -> LmdbBackend:
-    """Open the database of a member without a WAL. Raises DataLost if it has applied entries."""
-    backend = opener.backend(directories.backend)
-    if (index := backend.applied()[0]) > FIRST_INDEX:
-        backend.close()
-        raise DataLost(
-            f"{directories.backend} contains a database at index {index}, but there is no WAL in"
-            f" {directories.wal}"
-        )
-    return backend
-
-
 def make_directory(disk: Disk, path: str) -> None:
     """Create a directory and its parents durably. Otherwise a crash could lose the directory, and
     a synced WAL with it.
@@ -265,36 +266,6 @@ def make_directory(disk: Disk, path: str) -> None:
     with contextlib.suppress(FileExistsError):  # Another process may be creating the same member.
         disk.make_dir(path)
     disk.sync_dir(parent)
-
-
-def _create(
-    config: NodeConfig,
-    opener: Opener,
-    directories: Directories,
-    joining: MemberIdentity | None,
-    *,
-    source: str,
-    floor: Position,
-    origin: int,
-) -> Opened:
-    disk = opener.disk
-    backend = _open_unused(opener, directories)
-    if joining is not None:
-        identity = joining._replace(floor=floor)
-        wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
-        state = WalState(identity.pack(), HardState(), Snapshot(), [])
-    else:
-        identity, first = _write_initial_state(config, backend, source, origin)
-        identity = identity._replace(floor=floor)
-        # `close` commits and syncs. Reopening reads only what is on disk, as after a crash.
-        backend.close()
-        backend = opener.backend(directories.backend)
-        if backend.applied() != (FIRST_INDEX, FIRST_TERM):
-            raise BootstrapError(f"failed to write the initial state to {directories.backend}")
-        wal = opener.wal.create(disk, directories.wal, identity.pack(), hit=opener.hit)
-        wal.append(first.hard_state, [], first.snapshot, sync=True)
-        state = first._replace(metadata=identity.pack())
-    return Opened(identity, wal, state, backend, opener.snapshotter(directories))
 
 
 def _write_initial_state(
@@ -425,12 +396,23 @@ async def _adopt_snapshot(
     state: WalState, directories: Directories, backend: LmdbBackend, snapshotter: Snapshotter
 ) -> None:
     """Install the snapshot recorded in the WAL if a crash interrupted that, then delete all
-    received files. On BootstrapError, nothing has changed.
+    received files. Raises DataLost, with nothing changed, if that snapshot is missing or damaged.
     """
     index = backend.applied()[0]
     wanted = state.snapshot.index
     if index < wanted:
-        file = _find_snapshot(wanted, index, directories, snapshotter)
+        files = snapshotter.files_of(wanted)
+        if not files:
+            raise DataLost(
+                f"the database in {directories.backend} is missing or older than the WAL: it is at"
+                f" index {index}, and the WAL starts after index {wanted}"
+            )
+        file = next(filter(snapshotter.intact, files), None)
+        if file is None:
+            raise DataLost(
+                f"the WAL starts after the snapshot at index {wanted}, which is damaged:"
+                f" {files[0].path} has changed since it was received"
+            )
         await wait_for_result(lambda done: backend.install(file.path, done))
         log.info("finished an interrupted snapshot installation", extra={"index": wanted})
     newest = snapshotter.newest()
@@ -438,24 +420,3 @@ async def _adopt_snapshot(
         # The WAL does not reference these files, so the leader may resend the same snapshot. The
         # old file may be damaged by then, and must not be installed in place of the new one.
         snapshotter.purge(newest.index)
-
-
-def _find_snapshot(
-    wanted: int, index: int, directories: Directories, snapshotter: Snapshotter
-) -> SnapshotFile:
-    """Find the received snapshot at index `wanted`, for a database at `index`. Raises
-    DataLost if it is missing or damaged.
-    """
-    files = snapshotter.files_of(wanted)
-    if not files:
-        raise DataLost(
-            f"the database in {directories.backend} is missing or older than the WAL: it is at"
-            f" index {index}, and the WAL starts after index {wanted}"
-        )
-    for file in files:
-        if snapshotter.intact(file):
-            return file
-    raise DataLost(
-        f"the WAL starts after the snapshot at index {wanted}, which is damaged:"
-        f" {files[0].path} has changed since it was received"
-    )

@@ -142,7 +142,8 @@ def _check_fit(
                 f" {identity.cluster_id:x}"
             )
         if index < start:
-            if all(check_snapshot_file(path, state.snapshot) for path in _received(directories)):
+            received = Path(directories.snap).glob("*.snap.db")
+            if all(check_snapshot_file(str(path), state.snapshot) for path in received):
                 raise DataLost(f"the database is at index {index}; the WAL starts after {start}")
             return Verdict("fit", True, "the next start installs a snapshot that was received")
         if not is_interrupted_founding(identity, state, index):
@@ -150,8 +151,3 @@ def _check_fit(
     except DataLost as error:
         return Verdict("fit", False, str(error))
     return Verdict("fit", True, "the WAL continues where the database ends")
-
-
-def _received(directories: Directories) -> list[str]:
-    names = os.listdir(directories.snap) if os.path.isdir(directories.snap) else []
-    return [os.path.join(directories.snap, name) for name in names if name.endswith(".snap.db")]

@@ -212,21 +212,17 @@ class LeaseClock(Feature):
             self.beat()
 
     def metrics(self) -> Iterator[Metric]:
-        name, lessor = "etcd_debugging_", self._lessor
-        yield CounterMetricFamily(
-            name + "lease_granted_total", "Granted leases.", lessor.granted_total
-        )
-        yield CounterMetricFamily(
-            name + "lease_revoked_total", "Revoked leases.", lessor.revoked_total
-        )
-        yield CounterMetricFamily(
-            name + "lease_renewed_total", "Leases renewed as the leader.", self.renewed_total
-        )
-        yield CounterMetricFamily(
-            name + "server_lease_expired_total",
-            "Leases that expired while this member was the leader.",
-            self.expired_total,
-        )
+        for name, description, count in (
+            ("lease_granted", "Granted leases.", self._lessor.granted_total),
+            ("lease_revoked", "Revoked leases.", self._lessor.revoked_total),
+            ("lease_renewed", "Leases renewed as the leader.", self.renewed_total),
+            (
+                "server_lease_expired",
+                "Leases that expired while this member was the leader.",
+                self.expired_total,
+            ),
+        ):
+            yield CounterMetricFamily(f"etcd_debugging_{name}_total", description, count)
 
     def beat(self) -> None:
         """Revoke expired leases, and propose any checkpoints that are due."""

@@ -155,7 +155,7 @@ class CorruptionCheck(Feature):
         compared = await self._compare(own)
         suspects = differing(compared.hashes, len(self._members.list()))
         again = await self._hash(own.revision, own.compact_revision)
-        if again is not None and _comparable(again, own) and again.hash != own.hash:
+        if again and again.compact_revision == own.compact_revision and again.hash != own.hash:
             suspects.append(self.consensus.member_id)
         self._alarm([*suspects, *compared.ahead], own)
 
@@ -246,12 +246,11 @@ class CorruptionCheck(Feature):
     async def _request_hash(
         self, member: int, own: HashKV, retry_seconds: float
     ) -> HashReply | None:
-        calls = self.peer_rpc
         request = HashRequest(own.revision, own.compact_revision)
         deadline = self._loop.time() + retry_seconds
         while True:
             try:
-                return await calls.call(
+                return await self.peer_rpc.call(
                     member, PeerMethod.HASH_KV, request, HashReply, _HASH_TIMEOUT_SECONDS
                 )
             except (PeerUnavailable, CallFailed) as error:
@@ -275,10 +274,6 @@ def differing(hashes: Mapping[int, int], members: int) -> list[int]:
     if count <= members // 2:
         return [NONE]
     return sorted(member for member, other in hashes.items() if other != value)
-
-
-def _comparable(one: HashKV, other: HashKV) -> bool:
-    return (one.revision, one.compact_revision) == (other.revision, other.compact_revision)
 
 
 def _log_alarm_failure(result: object) -> None:

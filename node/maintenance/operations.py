@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import zlib
-from collections.abc import Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from collections import deque
+from contextlib import AbstractAsyncContextManager, closing
 from typing import BinaryIO
 
 import lmdb
@@ -65,8 +65,11 @@ class MaintenanceOperations:
             if not compactor.idle:
                 await wait_for_callback(compactor.barrier)
             before = backend.size().size
-            with _copy_errors():
+            try:
                 await wait_for_result(backend.defragment)
+            except (OSError, lmdb.Error, BackendFailed, CorruptionError) as error:
+                log.warning("failed to copy the database", extra={"error": str(error)})
+                raise errors.CopyFailed(str(error)) from error
             log.info("defragmented", extra={"before": before, "after": backend.size().size})
 
     async def hash_kv(self, revision: int, compact_revision: int | None = None) -> HashKV:
@@ -96,47 +99,24 @@ class MaintenanceOperations:
             if store.compact_rev == compacted and not replaced:
                 break
             view.close()
-        try:
+        with closing(view):
             steps = store.hash_kv(view, at)
-            return await self._loop.run_in_executor(None, _run_to_completion, steps)
-        finally:
-            view.close()
+            (result,) = await self._loop.run_in_executor(None, lambda: deque(steps, maxlen=1))
+        assert result is not None
+        return result
 
     async def _current_view(self) -> View:
         """Return a view that includes at least every entry applied so far."""
-        backend = self._backend
-        await wait_for_callback(backend.force_commit)
-        return backend.snapshot("hash")
+        await wait_for_callback(self._backend.force_commit)
+        return self._backend.snapshot("hash")
 
     async def hash(self) -> int:
         """Return the CRC-32 of all tables as of the last commit. Only tests can compare it between
         members, because under load they commit at different entries.
         """
         async with self._hashing:
-            view = await self._current_view()
-            try:
+            with closing(await self._current_view()) as view:
                 return await self._loop.run_in_executor(None, _hash_tables, view)
-            finally:
-                view.close()
-
-
-@contextmanager
-def _copy_errors() -> Iterator[None]:
-    """Turn disk and database errors into CopyFailed, whose message reaches the client."""
-    try:
-        yield
-    except (OSError, lmdb.Error, BackendFailed, CorruptionError) as error:
-        log.warning("failed to copy the database", extra={"error": str(error)})
-        raise errors.CopyFailed(str(error)) from error
-
-
-def _run_to_completion(steps: Iterator[HashKV | None]) -> HashKV:
-    """Run a hash to completion. Blocks, so call it in a worker thread."""
-    result = None
-    for result in steps:  # noqa: B007
-        pass
-    assert result is not None
-    return result
 
 
 def _hash_tables(view: View) -> int:

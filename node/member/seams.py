@@ -14,7 +14,7 @@ from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.mvcc.watch.watcher import Limits
 from esker.node.config.settings import NodeConfig
-from esker.node.files.bootstrap import Opened, WalFiles, check_snapshot_file
+from esker.node.files.bootstrap import Opened, check_snapshot_file
 from esker.node.identity.directory import ReadExcerpt
 from esker.node.identity.spec import ReadSpec, read_spec
 from esker.node.identity.survey import PeerPorts
@@ -58,7 +58,7 @@ class Seams(NamedTuple):
     jitter: Callable[[int], int] = random.SystemRandom().randrange
     backend: type[LmdbBackend] = LmdbBackend
     excerpt: ReadExcerpt = Excerpt
-    wal: WalFiles = Wal
+    wal: type[Wal] = Wal
     wal_thread: type[WalThread] = WalThread
     transport: type[TcpTransport] = TcpTransport
     discovery: Callable[[Sockets], PeerPorts] = Discovery

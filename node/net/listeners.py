@@ -45,38 +45,27 @@ async def listen(
 
     Raises an OSError that names the URL.
     """
+    loop = asyncio.get_running_loop()
+    if not values.uses_tls(url):
+        tls = None
     try:
-        return await _listen(url, new_protocol, tls, full, plaintext)
+        if path := values.unix_path(url):
+            listening = _unix_socket(path)
+            if tls is not None:
+                return TlsListener(tls, new_protocol, [listening], full, plaintext=plaintext)
+            return await loop.create_unix_server(new_protocol, sock=listening, backlog=BACKLOG)
+        parts = urlsplit(url)
+        host, port = parts.hostname or "", parts.port or 0
+        if tls is not None:
+            return await listen_tls(tls, new_protocol, host, port, full=full, plaintext=plaintext)
+        if both := dual_stack_socket(host, port, BACKLOG):
+            return await loop.create_server(new_protocol, sock=both, backlog=BACKLOG)
+        return await loop.create_server(new_protocol, host, port, backlog=BACKLOG)
     except OSError as error:
         # The loop's own message would repeat the address.
         number = error.errno or 0
         reason = os.strerror(number) if number > 0 else error
         raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
-
-
-async def _listen(
-    url: str,
-    new_protocol: Callable[[], asyncio.Protocol],
-    tls: Tls | None,
-    full: Callable[[], bool],
-    plaintext: bool,
-) -> asyncio.Server | TlsListener:
-    loop = asyncio.get_running_loop()
-    if not values.uses_tls(url):
-        tls = None
-    if path := values.unix_path(url):
-        listening = _unix_socket(path)
-        if tls is not None:
-            return TlsListener(tls, new_protocol, [listening], full, plaintext=plaintext)
-        return await loop.create_unix_server(new_protocol, sock=listening, backlog=BACKLOG)
-    parts = urlsplit(url)
-    host, port = parts.hostname or "", parts.port or 0
-    if tls is not None:
-        return await listen_tls(tls, new_protocol, host, port, full=full, plaintext=plaintext)
-    both = dual_stack_socket(host, port, BACKLOG)
-    if both is not None:
-        return await loop.create_server(new_protocol, sock=both, backlog=BACKLOG)
-    return await loop.create_server(new_protocol, host, port, backlog=BACKLOG)
 
 
 def _unix_socket(path: str) -> socket.socket:

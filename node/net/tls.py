@@ -12,6 +12,7 @@ import logging
 import os
 import ssl
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 from esker.node.config.ciphers import OPENSSL_NAMES
@@ -219,12 +220,8 @@ def peer_dialer(config: NodeConfig) -> Tls | None:
 
 def common_name(certificate: Certificate) -> str:
     """Return the subject's common name, or "". If there are several, the last wins, as in Go."""
-    found = ""
-    for part in certificate.get("subject", ()):
-        for name, value in part:
-            if name == "commonName":
-                found = value
-    return found
+    fields: dict[str, str] = dict(chain.from_iterable(certificate.get("subject", ())))
+    return fields.get("commonName", "")
 
 
 def is_valid_for(certificate: Certificate, hosts: Sequence[str]) -> bool:

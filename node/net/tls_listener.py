@@ -128,7 +128,7 @@ class TlsListener:
             try:
                 connection, address = await self._loop.sock_accept(listening)
             except OSError as error:
-                self._warn("accept", "cannot accept a connection: %s", error)
+                self._warnings["accept"].warn(f"cannot accept a connection: {error}")
                 await asyncio.sleep(ACCEPT_PAUSE_SECONDS)
                 continue
             connection.setblocking(False)
@@ -168,7 +168,7 @@ class TlsListener:
         elif first and self.plaintext:
             await self._accept_plaintext(connection)
         elif first:
-            self._warn("plain", "%s sent plaintext to a TLS port", host)
+            self._warnings["plain"].warn(f"{host} sent plaintext to a TLS port")
             await self._reject(connection, TLS_REQUIRED_RESPONSE)
         else:
             connection.close()
@@ -194,7 +194,7 @@ class TlsListener:
                 ssl_handshake_timeout=HANDSHAKE_SECONDS,
             )
         except OSError as error:
-            self._warn("handshake", "TLS handshake with %s failed: %s", host, explain(error))
+            self._warnings["handshake"].warn(f"TLS handshake with {host} failed: {explain(error)}")
             if handshake.alert:
                 await self._reject(handshake.connection, handshake.alert)
 
@@ -203,31 +203,25 @@ class TlsListener:
 
         Closing with unread data makes the kernel send a reset, which can discard the reason.
         """
-        try:
-            with suppress(OSError):
-                async with asyncio.timeout(LINGER_SECONDS):
-                    await self._loop.sock_sendall(connection, data)
-                    connection.shutdown(socket.SHUT_WR)
-                    left = LINGER_BYTES_MAX
-                    while left > 0 and (read := await self._loop.sock_recv(connection, 1 << 16)):
-                        left -= len(read)
-        finally:
-            connection.close()
+        with connection, suppress(OSError):
+            async with asyncio.timeout(LINGER_SECONDS):
+                await self._loop.sock_sendall(connection, data)
+                connection.shutdown(socket.SHUT_WR)
+                left = LINGER_BYTES_MAX
+                while left > 0 and (read := await self._loop.sock_recv(connection, 1 << 16)):
+                    left -= len(read)
 
     def _hand_over(self, host: str, task: asyncio.Task[Any], transport: Any) -> None:
         """Hand a connection to its protocol, unless its certificate is rejected."""
         self._pending.pop(task, None)
         why = self.tls.revocation(transport) or self.tls.name_mismatch(certificate_of(transport))
         if why:
-            self._warn("certificate", "rejected %s: %s", host, why)
+            self._warnings["certificate"].warn(f"rejected {host}: {why}")
             transport.abort()
             return
         protocol = self.new_protocol()
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
-
-    def _warn(self, kind: str, text: str, *values: object) -> None:
-        self._warnings[kind].warn(text % values)
 
 
 class _HandshakeDone(asyncio.Protocol):

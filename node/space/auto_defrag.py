@@ -38,10 +38,7 @@ class AutoDefrag(Feature):
     """
 
     def __init__(
-        self,
-        config: NodeConfig,
-        consensus: Consensus,
-        database: MaintenanceOperations,
+        self, config: NodeConfig, consensus: Consensus, database: MaintenanceOperations
     ) -> None:
         self._consensus = consensus
         self._database = database
@@ -61,15 +58,12 @@ class AutoDefrag(Feature):
         self._quiet = self._quiet + 1 if self._applied - applied < QUIET_ENTRIES else 0
         if self._enabled and self._quiet >= QUIET_CHECKS and self._is_sparse():
             self._quiet = 0
-            await self._defragment()
+            try:
+                await self._database.defragment()
+            except ApplyError as error:
+                log.warning("automatic defragmentation failed", extra={"error": repr(error)})
 
     def _is_sparse(self) -> bool:
         size = self._database.size()
         free = size.size - size.in_use
         return free >= FREE_BYTES_MIN and free >= FREE_SHARE * size.size
-
-    async def _defragment(self) -> None:
-        try:
-            await self._database.defragment()
-        except ApplyError as error:
-            log.warning("automatic defragmentation failed", extra={"error": repr(error)})

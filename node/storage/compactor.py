@@ -75,10 +75,7 @@ class Compactor(Feature):
     @property
     def idle(self) -> bool:
         """Whether every applied compaction has finished deleting its rows."""
-        running = self._running
-        return (running is None or running.job is None) and all(
-            item.job is None for item in self._queue
-        )
+        return all(item is None or item.job is None for item in (self._running, *self._queue))
 
     def submit(self, job: Any) -> None:
         """Queue the job of a compaction that was just applied."""

@@ -42,7 +42,7 @@ from esker.mvcc.schema import (
 )
 from esker.mvcc.state import FIRST_REV
 from esker.node.api.fields import Uint64
-from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction
+from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction, UserAddOptions
 from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
@@ -95,15 +95,11 @@ class EtcdAlarm(ApiMessage):
     alarm: int = 0
 
 
-class EtcdUserOptions(ApiMessage):
-    no_password: bool = False
-
-
 class EtcdUser(ApiMessage):
     name: bytes = b""
     password: bytes = b""
     roles: list[str] = []
-    options: EtcdUserOptions | None = None
+    options: UserAddOptions | None = None
 
 
 class EtcdRole(ApiMessage):
@@ -195,13 +191,8 @@ def _leases_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 
 
 def _alarms_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
-    for alarm in sorted(alarm_key(*_alarm(key)) for key, _ in rows):
-        yield alarm, b""
-
-
-def _alarm(key: bytes) -> tuple[int, int]:
-    alarm = _read_alarm(key)
-    return alarm.memberID, alarm.alarm
+    alarms = (_read_alarm(key) for key, _ in rows)
+    yield from sorted((alarm_key(each.memberID, each.alarm), b"") for each in alarms)
 
 
 def _auth_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -312,8 +303,7 @@ def _leases_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 
 
 def _alarms_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
-    for alarm in sorted(_write_alarm(EtcdAlarm(*alarm_of(key))) for key, _ in rows):
-        yield alarm, b""
+    yield from sorted((_write_alarm(EtcdAlarm(*alarm_of(key))), b"") for key, _ in rows)
 
 
 def _auth_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -326,7 +316,7 @@ def _auth_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
 def _users_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for name, row in rows:
         user = msgspec.msgpack.decode(row, type=User)
-        options = EtcdUserOptions(no_password=not user.hashed_password)
+        options = UserAddOptions(no_password=not user.hashed_password)
         yield name, _write_user(EtcdUser(name, user.hashed_password, list(user.roles), options))
 
 
