@@ -145,11 +145,14 @@ def read_members(
             raise LocalError(f'{path}: {name} must be {{ client = "URL", peer = "URL" }}')
     children = [Child(name, urls, data_dir) for name, urls in members.items()]
     shared = {name: str(value) for name, value in flags.items()}
+    shared["initial-cluster"] = initial_cluster(children)
+    errors = []
     for child in children:
-        child.flags = (
-            shared | child.identity_flags() | {"initial-cluster": initial_cluster(children)}
-        )
-    errors = [message for child in children for message in _errors(child)]
+        child.flags = shared | child.identity_flags()
+        try:
+            load(child.options(), {})
+        except ConfigError as error:
+            errors += [f"{child.name}: {message}" for message in error.errors]
     if errors:
         raise LocalError("\n".join(dict.fromkeys(errors)))
     return children
@@ -162,14 +165,6 @@ def _read_table(path: Path) -> Mapping[str, Any]:
         raise LocalError(f"cannot read {path}: {error.strerror}") from error
     except ValueError as error:
         raise LocalError(f"cannot read {path}: {error}") from error
-
-
-def _errors(child: Child) -> list[str]:
-    try:
-        load(child.options(), {})
-    except ConfigError as error:
-        return [f"{child.name}: {message}" for message in error.errors]
-    return []
 
 
 def _repairs(leader: Child | None) -> Repairs:
@@ -314,10 +309,8 @@ def _exit_reason(code: int) -> str:
 def demonstrate(children: Sequence[Child]) -> None:
     """Write a key through the first member, read it from the last member, and print both."""
     first, last = children[0], children[-1]
-    revision = (
-        first.client.with_options(retry_timeout=5).put("greeting", "hello from esker").revision
-    )
-    console.print(f"put greeting through {first.name}: revision {revision}")
+    written = first.client.with_options(retry_timeout=5).put("greeting", "hello from esker")
+    console.print(f"put greeting through {first.name}: revision {written.revision}")
     found = last.client.get("greeting")
     if found is None:
         raise LookupError(f"{last.name} does not have the key")

@@ -12,7 +12,7 @@ etcd's record is the protobuf message `mvccpb.KeyValue`, and esker's is describe
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import cache
 from typing import Any
 
@@ -23,9 +23,6 @@ Row = tuple[bytes, bytes]
 
 Change = tuple[bytes, bytes, bytes | None, int, int]
 """(encoded revision, key, value or None for a delete, lease or 0, row size in bytes)."""
-
-Decode = Callable[[Iterable[Row]], list[Change]]
-"""Decodes the rows of one page. Raises BadRow if one is corrupt."""
 
 _PUT_BYTES, _DELETE_BYTES = 17, 18
 """Lengths of the encoded revision of a put and of a delete."""

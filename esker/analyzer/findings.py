@@ -150,10 +150,10 @@ class FileFacts(msgspec.Struct):
         return size >= (LARGE_SHARE_IF_FULL if self.is_full else LARGE_SHARE) * self.quota
 
 
-def counted(number: int, noun: str, plural: str = "") -> str:
+def counted(number: int, noun: str) -> str:
     """Format a count with its noun.
 
     >>> counted(1, "key"), counted(2000, "key")
     ('1 key', '2,000 keys')
     """
-    return f"{number:,} {noun if number == 1 else plural or noun + 's'}"
+    return f"{number:,} {noun if number == 1 else noun + 's'}"

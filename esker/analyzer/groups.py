@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from enum import Enum
 from functools import cached_property
 from operator import itemgetter
@@ -230,7 +230,9 @@ def _by_origin(keys: Keys, objects: Objects, habit: Habit, size_min: float) -> l
     groups = []
     for keys_min in (OWNED_MIN, 1, 1):
         groups += _take_large(places, size_min, keys_min)
-        places = _moved((place[:-1], items) for place, items in places.items())
+        rest, places = places, defaultdict(list)
+        for place, items in rest.items():
+            places[place[:-1]] += items
     return groups
 
 
@@ -285,10 +287,3 @@ def shape(key: bytes) -> bytes:
     start = min(key.find(b"/", 1) + 1, end)
     word = _FIRST_WORD(key, end)
     return key[:start] + _VARYING.sub(b"*", key[start:end]) + (word[0] if word else b"")
-
-
-def _moved(places: Iterable[tuple[T, Keys]]) -> dict[T, Keys]:
-    merged: dict[T, Keys] = {}
-    for place, items in places:
-        merged.setdefault(place, []).extend(items)
-    return merged

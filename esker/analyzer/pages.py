@@ -30,10 +30,8 @@ def _unused_leases(file: FileFacts, overhead: int) -> Finding | None:
     ttls = sorted(ttl for lease, ttl in file.leases.items() if lease not in file.used_leases)
     if len(ttls) < UNUSED_LEASES_MIN:
         return None
-    ttl, size = (
-        ttls[len(ttls) // 2],
-        min(overhead, file.lease_table * len(ttls) // len(file.leases)),
-    )
+    ttl = ttls[len(ttls) // 2]
+    size = min(overhead, file.lease_table * len(ttls) // len(file.leases))
     if ttl < UNUSED_SECONDS_MIN and not file.matters(size):
         return None
     evidence = [f"Their usual TTL is {ttl:,} seconds."]

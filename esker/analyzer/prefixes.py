@@ -14,6 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from heapq import nlargest
 from operator import itemgetter
+from os.path import commonprefix
 
 import msgspec
 
@@ -85,8 +86,7 @@ def node_of(prefix: bytes, keys: Keys) -> Prefix:
         node = summed(first, keys)
         node.is_key = history.keys == 1
         return node
-    pairs = enumerate(zip(first, keys[-1][0], strict=False))
-    shared = first[: next((at for at, (one, other) in pairs if one != other), len(first))]
+    shared = commonprefix([first, keys[-1][0]]) or b""  # noqa: RUF071
     end = max(shared.rfind(separator) for separator in SEPARATORS) + 1
     return summed(shared[: max(end, len(prefix))], keys)
 

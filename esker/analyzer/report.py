@@ -38,15 +38,6 @@ class Sum(msgspec.Struct):
     free: int
 
 
-class TopKey(msgspec.Struct):
-    """A key with a large history."""
-
-    key: bytes
-    size: int
-    old_size: int
-    revisions: int
-
-
 class SpaceReport(msgspec.Struct):
     """A report on what fills a database.
 
@@ -64,7 +55,7 @@ class SpaceReport(msgspec.Struct):
     verdict: Verdict
     findings: list[Finding]
     tree: Prefix
-    top_keys: list[TopKey]
+    top_keys: Keys
     resources: list[Row]
     namespaces: list[Row]
     written: str
@@ -121,7 +112,7 @@ def make_report(keys: Keys, samples: Samples, facts: FileFacts, prefix: bytes) -
         verdict_on(situation),
         findings,
         tree(shown, prefix),
-        [TopKey(key, each.size, each.old_size, each.revisions) for key, each in top],
+        top,
         *owner_tables(database),
         max((each.written for each in database.objects.values()), default=""),
         keys,

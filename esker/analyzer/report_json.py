@@ -20,12 +20,7 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
         "verdict": verdict_json(report.verdict),
         "quota": facts.settings.quota,
         "alarms": list(facts.alarms),
-        "file": sums.file,
-        "live": sums.live,
-        "history": sums.history,
-        "deleted": sums.deleted,
-        "overhead": sums.overhead,
-        "free": sums.free,
+        **msgspec.structs.asdict(sums),
         "compaction_frees": report.compaction_frees,
         "defragmentation_frees": report.defragmentation_frees,
         "first_revision": facts.first_revision,
@@ -57,12 +52,12 @@ def json_of(report: SpaceReport) -> dict[str, Any]:
         "tree": _tree(report.tree),
         "top_keys": [
             {
-                "key": text_of(key.key),
-                "size": key.size,
-                "old_size": key.old_size,
-                "revisions": key.revisions,
+                "key": text_of(key),
+                "size": each.size,
+                "old_size": each.old_size,
+                "revisions": each.revisions,
             }
-            for key in report.top_keys
+            for key, each in report.top_keys
         ],
         "resources": msgspec.to_builtins(report.resources),
         "namespaces": msgspec.to_builtins(report.namespaces),

@@ -237,9 +237,7 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
         raise SourceError(f"{error.filename or path}: {error.strerror}") from error
     except (TruncatedFile, NewerFormat) as error:
         raise SourceError(str(error)) from error
-    except (BadRow, DamagedFile, CorruptionError) as error:
-        raise SourceError(f"{path} is damaged: {error}") from error
-    except lmdb.CorruptedError as error:
+    except (BadRow, DamagedFile, CorruptionError, lmdb.CorruptedError) as error:
         raise SourceError(f"{path} is damaged: {error}") from error
     except lmdb.InvalidError as error:
         raise SourceError(

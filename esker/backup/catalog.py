@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import groupby, pairwise
+from operator import attrgetter
 from typing import NamedTuple, Self
 
 from esker.backup.destination import Destination, open_destination
@@ -359,8 +360,9 @@ def _without_later_states(point: Point, at: float) -> Point:
 
 def _at_time(generation: Generation, at: float) -> Point:
     files = [file for file in generation.changes if not file.late] or generation.snapshots
-    before = max((file for file in files if file.time <= at), key=_by_time, default=None)
-    after = min((file for file in files if file.time > at), key=_by_time, default=None)
+    by_time = attrgetter("time")
+    before = max((file for file in files if file.time <= at), key=by_time, default=None)
+    after = min((file for file in files if file.time > at), key=by_time, default=None)
     next_revision = after.last if after else generation.extent.last
     if before is None or (at - before.time > HOLE_SECONDS and next_revision != before.last):
         since = Point(generation, before.last if before else generation.extent.first)
@@ -369,7 +371,3 @@ def _at_time(generation: Generation, at: float) -> Point:
             f" {since} and {Point(generation, next_revision)}"
         )
     return Point(generation, before.last)
-
-
-def _by_time(file: File) -> float:
-    return file.time

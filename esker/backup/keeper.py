@@ -106,13 +106,8 @@ class Keeper:
         names = list_generations(self._destination)
         others = (name for name in names if epoch_of(name) != epoch_of(source.generation))
         # An epoch without a snapshot has nothing to restore.
-        count = 1 + len(
-            {
-                epoch_of(name)
-                for name in others
-                if any(list_files(self._destination, name, SNAPSHOTS))
-            }
-        )
+        kept = (name for name in others if any(list_files(self._destination, name, SNAPSHOTS)))
+        count = 1 + len(set(map(epoch_of, kept)))
         is_due = count > self._status.epochs or time.monotonic() >= self._next_reminder
         self._status.epochs = count
         if count > 1 and is_due:
@@ -277,17 +272,10 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
     recent = (f for g in generations for f in g.snapshots + g.changes if cutoff < f.time <= now)
     # A snapshot that follows a recent file is recent too, whatever the clock said.
     oldest_needed = min((file.last for file in recent), default=math.inf)
-    bases = {
-        each.name: max(old)
-        for each in generations
-        if (
-            old := [
-                file
-                for file in each.snapshots
-                if file.time <= cutoff and file.last <= oldest_needed
-            ]
-        )
-    }
+    bases = {}
+    for each in generations:
+        if old := [f for f in each.snapshots if f.time <= cutoff and f.last <= oldest_needed]:
+            bases[each.name] = max(old)
     for generation in generations:
         files = generation.snapshots + generation.changes
         is_superseded = any(

@@ -134,10 +134,8 @@ def _check(
     if point is None:
         yield Verdict("restore", FAILED, "no point can be restored")
         return
-    is_latest = (point.generation.epoch, point.revision) == (
-        latest.generation.epoch,
-        latest.revision,
-    )
+    is_same_epoch = point.generation.epoch == latest.generation.epoch
+    is_latest = is_same_epoch and point.revision == latest.revision
     if not is_latest and not latest.generation.snapshots:
         yield Verdict("files", FAILED, f"{latest.generation.name} has no snapshot yet")
     try:
@@ -148,11 +146,8 @@ def _check(
             why = describe_unconfirmed(confirmed, point)
             yield Verdict("auth", WARNING, f"a restore leaves out the last changes, because {why}")
         # A restore goes by what the backup recorded, which may be more than the cluster shows.
-        uncovered = [
-            each
-            for each in (present.auth, result.wanted_auth)
-            if each and not result.auth.covers(each)
-        ]
+        states = filter(None, (present.auth, result.wanted_auth))
+        uncovered = [each for each in states if not result.auth.covers(each)]
         if present.auth == UNKNOWN_AUTH:
             yield Verdict("auth", FAILED, METRIC_ADVICE)
         elif uncovered:
@@ -207,11 +202,8 @@ def _wait_for(catalog: Catalog, header: ResponseHeader, auth: Auth) -> Catalog:
         latest = latest_point(catalog.generations)
         is_other = latest.generation.cluster_id != header.cluster_id
         has_users = any(file.auth.covers(auth) for file in latest.generation.snapshots)
-        if (
-            is_other
-            or (latest.revision >= header.revision and has_users)
-            or time.monotonic() > deadline
-        ):
+        has_caught_up = latest.revision >= header.revision and has_users
+        if is_other or has_caught_up or time.monotonic() > deadline:
             return catalog
         time.sleep(0.2)
         catalog = Catalog.read(catalog.destination.url)

@@ -111,10 +111,8 @@ def _endpoint(member: Member) -> str:
 
 
 def _own_certificates(client: BlockingClient) -> dict[str, float]:
-    ends = zip(
-        ("cert", "cacert"), read_expiry(client.settings.cert, client.settings.cacert), strict=True
-    )
-    return {flag: end for flag, end in ends if end is not None}
+    cert, cacert = read_expiry(client.settings.cert, client.settings.cacert)
+    return {flag: end for flag, end in (("cert", cert), ("cacert", cacert)) if end is not None}
 
 
 def _sample(client: BlockingClient, member: Member) -> MemberFacts:

@@ -13,18 +13,18 @@ from typing import NamedTuple
 
 import google_crc32c
 
-from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
+from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import sync_path
 from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone
-from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file
+from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
 from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError
-from esker.truncation import PAGE_BYTES, TruncatedFile, check_complete, digests
+from esker.truncation import TruncatedFile, check_complete, digests
 
 _ROW_KEY = struct.Struct(">qcq")
 _CANNOT_SYNC = errno.EACCES, errno.EBADF, errno.EINVAL, errno.ENOSYS, errno.ENOTSUP
@@ -128,18 +128,13 @@ def check_digest(path: str, *, required: bool) -> None:
             raise SnapshotError("snapshot missing hash but --skip-hash-check=false")
     elif found[0] != found[1]:
         if is_etcd_file(path):
-            _check_pages(path)
+            try:
+                check_etcd_file(path)  # Its error names the page, if one is visibly corrupt.
+            except ConversionError as error:
+                raise SnapshotError(str(error)) from error
         raise SnapshotError(
             f"{path} is damaged: expected sha256 {found[0].hex()}, got {found[1].hex()}"
         )
-
-
-def _check_pages(path: str) -> None:
-    """Raise with the page number if an etcd file has a visibly corrupt page."""
-    try:
-        check_etcd_file(path)
-    except ConversionError as error:
-        raise SnapshotError(str(error)) from error
 
 
 def _read_contents(path: str) -> Contents:
@@ -156,12 +151,6 @@ def _read_contents(path: str) -> Contents:
     except MvccError as error:
         raise SnapshotError(str(error)) from error
     return Contents(crc, keys.revision, len(keys.live), os.path.getsize(path))
-
-
-def is_etcd_file(path: str) -> bool:
-    """Return whether a file is an etcd database or snapshot."""
-    with open(path, "rb") as file:
-        return is_bbolt(file.read(PAGE_BYTES))
 
 
 def _read_etcd_contents(path: str) -> Contents:

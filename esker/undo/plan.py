@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from enum import StrEnum
 from functools import cache, partial
-from itertools import groupby
-from operator import itemgetter
 from typing import NamedTuple
 
+from esker.backup.live_keys import side_by_side
 from esker.client import BlockingClient, KeyValue, rpcs
 from esker.node.api.messages import LeaseTimeToLiveRequest
 
@@ -88,7 +86,8 @@ def make_plan(
     Only the differences are held in memory.
     """
     plan, alive = Plan([], {}), cache(partial(is_alive, client))
-    for key, was, now in _side_by_side(old, new):
+    before, after = (((pair.key, pair) for pair in side) for side in (old, new))
+    for key, was, now in side_by_side(before, after):
         seen, held = (now.mod_revision, now.lease != 0) if now else (0, False)
         value, lease = (was.value, was.lease) if was else (None, 0)
         change = Change(key, value, lease, seen, held)
@@ -109,19 +108,6 @@ def make_plan(
     order = list(Action)
     plan.changes.sort(key=lambda change: order.index(change.action))
     return plan
-
-
-def _side_by_side(
-    old: Iterable[KeyValue], new: Iterable[KeyValue]
-) -> Iterator[tuple[bytes, KeyValue | None, KeyValue | None]]:
-    merged = heapq.merge(
-        ((pair.key, "old", pair) for pair in old),
-        ((pair.key, "new", pair) for pair in new),
-        key=itemgetter(0),
-    )
-    for key, items in groupby(merged, itemgetter(0)):
-        sides = {side: pair for _, side, pair in items}
-        yield key, sides.get("old"), sides.get("new")
 
 
 def is_alive(client: BlockingClient, lease: int) -> bool:

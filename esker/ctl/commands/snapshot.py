@@ -14,7 +14,12 @@ from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
 from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.files.bootstrap import LEFT_BY_RESTORES, Directories
-from esker.node.files.etcd_files.convert import ConversionError, append_digest, to_etcd
+from esker.node.files.etcd_files.convert import (
+    ConversionError,
+    append_digest,
+    is_etcd_file,
+    to_etcd,
+)
 from esker.node.files.etcd_files.directory import DATABASE
 from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import (
@@ -31,7 +36,6 @@ from esker.snapshots.file_hash import hash_file
 from esker.snapshots.files import (
     atomic_write,
     check_digest,
-    is_etcd_file,
     require_complete,
     summarize,
 )

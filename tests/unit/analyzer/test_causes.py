@@ -272,7 +272,7 @@ def test_multiple_passes_give_the_same_report(
     def essence() -> object:
         report = analysis.analyze(path, prefix, lambda *_: None)
         found = [(each.cause, each.size, each.prefix) for each in report.findings]
-        largest = [each.size for each in report.top_keys]
+        largest = [each.size for _, each in report.top_keys]
         return report.sums, report.keys, report.revisions, report.tree.size, found, largest
 
     expected = essence()

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.analyzer.changes import BadRow, Decode, esker_changes, etcd_changes, main_of
+from esker.analyzer.changes import BadRow, esker_changes, etcd_changes, main_of
 from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import row_key, tombstone_key
 from tests.unit.analyzer.story import etcd_put
@@ -37,7 +39,7 @@ def test_both_formats(numbers: tuple[int, int, int], key: bytes, value: bytes, l
 
 @pytest.mark.parametrize("decode", [esker_changes, etcd_changes])
 @given(record=st.binary(max_size=60))
-def test_damaged_rows_are_rejected_or_decoded(decode: Decode, record: bytes) -> None:
+def test_damaged_rows_are_rejected_or_decoded(decode: Callable[..., object], record: bytes) -> None:
     try:
         changes = decode([(row_key(5, 0), record)])
     except BadRow as error:
