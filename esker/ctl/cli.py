@@ -179,10 +179,7 @@ def _is_leaderless() -> bool:
     if client is None:
         return False
     try:
-        return (
-            not client.with_options(timeout=_PROBE_SECONDS, retry_timeout=0)
-            .call(rpcs.STATUS)
-            .leader
-        )
+        impatient = client.with_options(timeout=_PROBE_SECONDS, retry_timeout=0)
+        return not impatient.call(rpcs.STATUS).leader
     except Error as error:
         return isinstance(error, NoLeader)  # Logging in needs a leader too.

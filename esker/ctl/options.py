@@ -66,17 +66,19 @@ def fail(message: str, exit_code: int = ERROR) -> NoReturn:
     raise Failure(message, exit_code)
 
 
-def require_no_args(args: Sequence[str], message: str) -> None:
-    """Fail with `message` if there are any arguments."""
-    if args:
-        fail(message, BAD_ARGUMENTS)
+def takes(*names: str, error: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Give a command its positional arguments under `names`. Any other count fails with `error`."""
 
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(command)
+        def wrapper(args: Sequence[str], **options: Any) -> Any:
+            if len(args) != len(names):
+                fail(error, BAD_ARGUMENTS)
+            return command(**dict(zip(names, args, strict=True)), **options)
 
-def single_arg(args: Sequence[str], message: str) -> str:
-    """Return the only argument, or fail with `message`."""
-    if len(args) != 1:
-        fail(message, BAD_ARGUMENTS)
-    return args[0]
+        return ARGS(wrapper)
+
+    return decorate
 
 
 _SIZE = re.compile(r"(?P<number>\d{1,18}(\.\d{1,9})?) ?(?P<unit>([kmgt]i?)?b?)", re.ASCII | re.I)
@@ -399,22 +401,12 @@ def key_range(keys: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[byt
     return op.key_range(key, end[0] if end else None, prefix=prefix)
 
 
-def parse_int(
-    text: str,
-    message: str,
-    *,
-    base: int = 10,
-    signed: bool = True,
-    exit_code: int = BAD_ARGUMENTS,
-) -> int:
+def parse_int(text: str, message: str, *, base: int = 10, exit_code: int = BAD_ARGUMENTS) -> int:
     """Parse a 64-bit integer. On error, fail with `message`, where `{}` stands for the reason."""
-    function, lowest = ("ParseInt", -(1 << 63)) if signed else ("ParseUint", 0)
     try:
-        number = int(text, base)
+        if -(1 << 63) <= (number := int(text, base)) < 1 << 63:
+            return number
+        problem = "value out of range"
     except ValueError:
         problem = "invalid syntax"
-    else:
-        if lowest <= number < lowest + (1 << 64):
-            return number
-        problem = "invalid syntax" if number < 0 and not signed else "value out of range"
-    fail(message.format(f'strconv.{function}: parsing "{text}": {problem}'), exit_code)
+    fail(message.format(f'strconv.ParseInt: parsing "{text}": {problem}'), exit_code)

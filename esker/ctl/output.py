@@ -20,7 +20,6 @@ from msgspec.structs import asdict
 
 from esker.client import KeyValue
 from esker.ctl.options import BAD_FEATURE, fail, setting, write_format
-from esker.node.api.fields import Field as MessageField
 from esker.node.api.fields import FieldKind
 from esker.node.api.messages import Response, ResponseHeader, RevisionResponse
 from esker.node.codec.descriptors import protobuf_class
@@ -103,15 +102,11 @@ def b64(data: bytes) -> str:
     return b64encode(data).decode()
 
 
-def _json_scalar(field: MessageField) -> Convert | None:
-    converters: dict[FieldKind, Convert] = {
-        FieldKind.BYTES: b64,
-        FieldKind.JSON: msgspec.json.decode,
-    }
-    return converters.get(field.kind)
-
-
-_json_dicts = DictConverters(_json_scalar)
+_JSON_SCALARS: dict[FieldKind, Convert] = {
+    FieldKind.BYTES: b64,
+    FieldKind.JSON: msgspec.json.decode,
+}
+_json_dicts = DictConverters(lambda field: _JSON_SCALARS.get(field.kind))
 
 
 def as_json(message: object) -> dict[str, Any]:
@@ -142,9 +137,7 @@ def field_lines(fields: Iterable[Field]) -> Iterator[str]:
                 yield ""
             case bool():
                 yield f'"{name}" : {str(value).lower()}'
-            case Bare():
-                yield f'"{name}" : {value}'
-            case str() | bytes():
+            case str() | bytes() if not isinstance(value, Bare):
                 yield f'"{name}" : {quoted(value)}'
             case list():
                 yield f'"{name}" : [{" ".join(quoted(item) for item in value)}]'

@@ -20,8 +20,7 @@ from esker.ctl.options import (
     key_range,
     new_client,
     prompt_password,
-    require_no_args,
-    single_arg,
+    takes,
 )
 from esker.ctl.output import Bare, Field, emit_response
 from esker.ctl.parsing import Group
@@ -42,19 +41,15 @@ def _show_names(response: m.Response, title: str, names: Sequence[str]) -> None:
     emit_response(response, names, [(title, Bare(" ".join(map(quoted, names))))])
 
 
-# auth
-
-
 @click.group("auth", cls=Group)
 def auth() -> None:
     """Enable or disable authentication."""
 
 
 @auth.command("enable")
-@ARGS
-def enable(args: Sequence[str]) -> None:
+@takes(error="auth enable command does not accept any arguments")
+def enable() -> None:
     """Require authentication for all requests. The root user must exist and have a password."""
-    require_no_args(args, "auth enable command does not accept any arguments")
     client = new_client()
     try:
         client.call(rpcs.AUTH_ENABLE)
@@ -67,26 +62,22 @@ def enable(args: Sequence[str]) -> None:
 
 
 @auth.command("disable")
-@ARGS
-def disable(args: Sequence[str]) -> None:
+@takes(error="auth disable command does not accept any arguments")
+def disable() -> None:
     """Allow all requests without authentication."""
-    require_no_args(args, "auth disable command does not accept any arguments")
     new_client().call(rpcs.AUTH_DISABLE)
     click.echo("Authentication Disabled")
 
 
 @auth.command("status")
-@ARGS
-def status(args: Sequence[str]) -> None:
+@takes(error="auth status command does not accept any arguments")
+def status() -> None:
     """Show whether authentication is enabled, and the auth revision."""
-    require_no_args(args, "auth status command does not accept any arguments")
     response = new_client(table=False).call(rpcs.AUTH_STATUS)
     enabled, revision = response.enabled, response.authRevision
     lines = [f"Authentication Status: {str(enabled).lower()}", f"AuthRevision: {revision}"]
     emit_response(response, lines, [("Enabled", enabled), ("AuthRevision", revision)])
 
-
-# user
 
 INTERACTIVE = click.option(
     "--interactive/--no-interactive",
@@ -101,15 +92,12 @@ def user() -> None:
 
 
 @user.command("add")
-@ARGS
+@takes("name", error="user add command requires user name as its argument")
 @INTERACTIVE
 @click.option("--new-user-password", default="", help="the password")
 @click.option("--no-password", is_flag=True, help="the user can only log in with a certificate")
-def user_add(
-    args: Sequence[str], interactive: bool, new_user_password: str, no_password: bool
-) -> None:
+def user_add(name: str, interactive: bool, new_user_password: str, no_password: bool) -> None:
     """Create a user: user add <name> or <name>:<password>."""
-    name = single_arg(args, "user add command requires user name as its argument")
     if no_password:
         request = m.AuthUserAddRequest(name, options=m.UserAddOptions(no_password=True))
     elif new_user_password:
@@ -136,29 +124,26 @@ def _new_password(name: str, interactive: bool) -> str:
 
 
 @user.command("passwd")
-@ARGS
+@takes("name", error="user passwd command requires user name as its argument")
 @INTERACTIVE
-def passwd(args: Sequence[str], interactive: bool) -> None:
+def passwd(name: str, interactive: bool) -> None:
     """Change the password of a user: user passwd <name>."""
-    name = single_arg(args, "user passwd command requires user name as its argument")
     request = m.AuthUserChangePasswordRequest(name, _new_password(name, interactive))
     _change(rpcs.USER_CHANGE_PASSWORD, request, "Password updated")
 
 
 @user.command("delete")
-@ARGS
-def user_delete(args: Sequence[str]) -> None:
+@takes("name", error="user delete command requires user name as its argument")
+def user_delete(name: str) -> None:
     """Delete a user: user delete <name>."""
-    name = single_arg(args, "user delete command requires user name as its argument")
     _change(rpcs.USER_DELETE, m.AuthUserDeleteRequest(name), f"User {name} deleted")
 
 
 @user.command("get")
-@ARGS
+@takes("name", error="user get command requires user name as its argument")
 @click.option("--detail", is_flag=True, help="also show each role's permissions")
-def user_get(args: Sequence[str], detail: bool) -> None:
+def user_get(name: str, detail: bool) -> None:
     """Show the roles of a user: user get <name>."""
-    name = single_arg(args, "user get command requires user name as its argument")
     client = new_client(table=False)
     response = client.call(rpcs.USER_GET, m.AuthUserGetRequest(name))
     roles = response.roles
@@ -173,38 +158,27 @@ def user_get(args: Sequence[str], detail: bool) -> None:
 
 
 @user.command("list")
-@ARGS
-def user_list(args: Sequence[str]) -> None:
+@takes(error="user list command requires no arguments")
+def user_list() -> None:
     """List all users."""
-    require_no_args(args, "user list command requires no arguments")
     response = new_client(table=False).call(rpcs.USER_LIST)
     _show_names(response, "Users", response.users)
 
 
 @user.command("grant-role")
-@ARGS
-def grant_role(args: Sequence[str]) -> None:
+@takes("name", "role", error="user grant command requires user name and role name as its argument")
+def grant_role(name: str, role: str) -> None:
     """Grant a role to a user: user grant-role <name> <role>."""
-    if len(args) != 2:
-        message = "user grant command requires user name and role name as its argument"
-        fail(message, BAD_ARGUMENTS)
-    request = m.AuthUserGrantRoleRequest(*args)
-    _change(rpcs.USER_GRANT_ROLE, request, f"Role {request.role} is granted to user {request.user}")
+    request = m.AuthUserGrantRoleRequest(name, role)
+    _change(rpcs.USER_GRANT_ROLE, request, f"Role {role} is granted to user {name}")
 
 
 @user.command("revoke-role")
-@ARGS
-def revoke_role(args: Sequence[str]) -> None:
+@takes("name", "role", error="user revoke-role requires user name and role name as its argument")
+def revoke_role(name: str, role: str) -> None:
     """Revoke a role from a user: user revoke-role <name> <role>."""
-    if len(args) != 2:
-        message = "user revoke-role requires user name and role name as its argument"
-        fail(message, BAD_ARGUMENTS)
-    request = m.AuthUserRevokeRoleRequest(*args)
-    line = f"Role {request.role} is revoked from user {request.name}"
-    _change(rpcs.USER_REVOKE_ROLE, request, line)
-
-
-# role
+    request = m.AuthUserRevokeRoleRequest(name, role)
+    _change(rpcs.USER_REVOKE_ROLE, request, f"Role {role} is revoked from user {name}")
 
 
 @click.group("role", cls=Group)
@@ -213,35 +187,31 @@ def role() -> None:
 
 
 @role.command("add")
-@ARGS
-def role_add(args: Sequence[str]) -> None:
+@takes("name", error="role add command requires role name as its argument")
+def role_add(name: str) -> None:
     """Create a role without permissions: role add <name>."""
-    name = single_arg(args, "role add command requires role name as its argument")
     _change(rpcs.ROLE_ADD, m.AuthRoleAddRequest(name), f"Role {name} created")
 
 
 @role.command("delete")
-@ARGS
-def role_delete(args: Sequence[str]) -> None:
+@takes("name", error="role delete command requires role name as its argument")
+def role_delete(name: str) -> None:
     """Delete a role and revoke it from its users: role delete <name>."""
-    name = single_arg(args, "role delete command requires role name as its argument")
     _change(rpcs.ROLE_DELETE, m.AuthRoleDeleteRequest(name), f"Role {name} deleted")
 
 
 @role.command("list")
-@ARGS
-def role_list(args: Sequence[str]) -> None:
+@takes(error="role list command requires no arguments")
+def role_list() -> None:
     """List all roles."""
-    require_no_args(args, "role list command requires no arguments")
     response = new_client(table=False).call(rpcs.ROLE_LIST)
     _show_names(response, "Roles", response.roles)
 
 
 @role.command("get")
-@ARGS
-def role_get(args: Sequence[str]) -> None:
+@takes("name", error="role get command requires role name as its argument")
+def role_get(name: str) -> None:
     """Show the permissions of a role: role get <name>."""
-    name = single_arg(args, "role get command requires role name as its argument")
     _show_role(name, new_client(table=False).call(rpcs.ROLE_GET, m.AuthRoleGetRequest(name)))
 
 
@@ -257,17 +227,9 @@ def _role_lines(name: str, response: m.AuthRoleGetResponse) -> Iterator[bytes]:
         for permission in response.perm:
             if permission.permType in (kind, m.PermissionType.READWRITE):
                 key, end = permission.key, permission.range_end
-                yield b"\t" + (_describe_range(key, end) if end else key)
-
-
-def _describe_range(key: bytes, end: bytes) -> bytes:
-    """Format a key range, noting the prefix if it covers exactly one."""
-    text = _format_range(key, end)
-    return (
-        text + b" (prefix %s)" % key
-        if key and op.key_range(key, prefix=True) == (key, end)
-        else text
-    )
+                is_prefix = key and op.key_range(key, prefix=True) == (key, end)
+                note = b" (prefix %s)" % key if is_prefix else b""
+                yield b"\t" + (_format_range(key, end) + note if end else key)
 
 
 def _format_range(key: bytes, end: bytes) -> bytes:

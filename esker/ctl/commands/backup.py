@@ -51,7 +51,6 @@ from esker.backup.status import Status
 from esker.client.settings import Settings
 from esker.ctl.executable import ESKERCTL
 from esker.ctl.options import (
-    ARGS,
     BAD_ARGUMENTS,
     IO_ERROR,
     Duration,
@@ -60,7 +59,7 @@ from esker.ctl.options import (
     fail,
     is_set,
     new_client,
-    single_arg,
+    takes,
     until_interrupted,
 )
 from esker.ctl.output import emit
@@ -99,7 +98,7 @@ def backup() -> None:
 
 
 @backup.command("run")
-@ARGS
+@takes("url", error="backup run expects a destination")
 @click.option("--snapshot-interval", type=Duration(), default="1h", help="between snapshots [1h]")
 @click.option("--retention", type=Duration(), default="24h", help="how far back to keep [24h]")
 @click.option("--listen-metrics", default="", help="HOST:PORT to serve /metrics on")
@@ -108,7 +107,7 @@ def backup() -> None:
 )
 @until_interrupted
 def run(
-    args: Sequence[str],
+    url: str,
     snapshot_interval: float,
     retention: float,
     listen_metrics: str,
@@ -118,7 +117,7 @@ def run(
 
     If authentication is enabled, or ever will be, pass a --user that has the root role.
     """
-    destination = open_destination(single_arg(args, "backup run expects a destination"))
+    destination = open_destination(url)
     if min(snapshot_interval, retention) < 1:
         fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
     share_one_heap()
@@ -126,7 +125,7 @@ def run(
     if listen_metrics:
         _serve_metrics(listen_metrics, status)
     if listen_restore:
-        _serve_snapshots(listen_restore, args[0], client.settings)
+        _serve_snapshots(listen_restore, url, client.settings)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     logging.getLogger("esker").setLevel(logging.INFO)
     keeper = Keeper(client, destination, status, interval=snapshot_interval, retention=retention)
@@ -181,10 +180,10 @@ def _host_and_port(address: str) -> tuple[str, int]:
 
 
 @backup.command("list")
-@ARGS
-def list_spans(args: Sequence[str]) -> None:
+@takes("url", error="backup list expects a destination")
+def list_spans(url: str) -> None:
     """Show the ranges of time and revisions that can be restored: backup list <destination>."""
-    catalog = Catalog.read(single_arg(args, "backup list expects a destination"))
+    catalog = Catalog.read(url)
     found = []
     for generation in catalog.generations:
         for span in generation.spans():
@@ -194,9 +193,9 @@ def list_spans(args: Sequence[str]) -> None:
                 click.echo(f"Warning: {catalog.describe_gap(generation, span.last)}", err=True)
     if len(catalog.epochs) > 1:
         advice = "If the cluster has the right data, `backup verify` says how to delete the rest."
-        click.echo(f"Warning: {describe_epochs(args[0])}. {advice}", err=True)
+        click.echo(f"Warning: {describe_epochs(url)}. {advice}", err=True)
     if not found:
-        fail(f"{args[0]} has changes, but no snapshot to apply them to")
+        fail(f"{url} has changes, but no snapshot to apply them to")
     names = ("from", "to", "first_revision", "last_revision", "generation")
     emit(
         simple=["{} to {}, revisions {} to {}, generation {}".format(*row) for row in found],
@@ -207,9 +206,9 @@ def list_spans(args: Sequence[str]) -> None:
 
 
 @backup.command("verify")
-@ARGS
+@takes("url", error="backup verify expects a destination")
 @_GENERATION
-def verify(args: Sequence[str], generation: str) -> None:
+def verify(url: str, generation: str) -> None:
     """Check that the present could be restored: backup verify <destination>.
 
     Checks every file, restores the latest point, and compares it with the running cluster and with
@@ -217,7 +216,7 @@ def verify(args: Sequence[str], generation: str) -> None:
     temporary space for three copies of the database.
     """
     client = None if generation else new_client()
-    catalog = Catalog.read(single_arg(args, "backup verify expects a destination"), generation)
+    catalog = Catalog.read(url, generation)
     try:
         found = list(
             verification.verify(catalog, client, TERMINAL, cluster_required=is_set("endpoints"))
@@ -235,7 +234,7 @@ def verify(args: Sequence[str], generation: str) -> None:
 
 
 @backup.command("restore")
-@ARGS
+@takes("url", "path", error="backup restore expects a destination and a new file")
 @_TO
 @_GENERATION
 @_LEASE_TTL
@@ -249,7 +248,8 @@ def verify(args: Sequence[str], generation: str) -> None:
 )
 def restore(
     *,
-    args: Sequence[str],
+    url: str,
+    path: str,
     to: Moment | None,
     generation: str,
     lease_ttl: int,
@@ -260,13 +260,10 @@ def restore(
 
     Give the file to `eskerctl snapshot restore`, or to `etcdutl snapshot restore` for etcd.
     """
-    if len(args) != 2:
-        fail("backup restore expects a destination and a new file", BAD_ARGUMENTS)
-    url, path = args
     if os.path.lexists(path):
         fail(f"{path} already exists: name a new file after the destination")
     catalog = Catalog.read(url, generation)
-    point = _locate(catalog, to) if old_auth else _locate_confirmed(catalog, to)
+    point = _locate(catalog, to, old_auth=old_auth)
     try:
         result = write_snapshot(
             catalog,
@@ -305,7 +302,7 @@ def restore(
 
 
 @backup.command("replay")
-@ARGS
+@takes("url", error="backup replay expects a destination")
 @_TO
 @_GENERATION
 @_LEASE_TTL
@@ -314,7 +311,7 @@ def restore(
 @click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
 def replay(
     *,
-    args: Sequence[str],
+    url: str,
     to: Moment | None,
     generation: str,
     lease_ttl: int,
@@ -327,8 +324,8 @@ def replay(
     This takes seconds whatever the database's size, so the slow restore can run before the
     downtime. Replay every member to the same revision.
     """
-    catalog = Catalog.read(single_arg(args, "backup replay expects a destination"), generation)
-    point = _locate(catalog, to) if old_auth else _locate_confirmed(catalog, to)
+    catalog = Catalog.read(url, generation)
+    point = _locate(catalog, to, old_auth=old_auth)
     try:
         before, guessed = replay_tail(
             catalog,
@@ -350,16 +347,15 @@ def replay(
 
 
 @backup.command("delete")
-@ARGS
+@takes("url", error="backup delete expects a destination")
 @click.option("--generation", "names", multiple=True, required=True, help="may be repeated")
 @click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
-def delete(args: Sequence[str], names: Sequence[str], yes: bool) -> None:
+def delete(url: str, names: Sequence[str], yes: bool) -> None:
     """Delete generations for good: backup delete <destination> --generation <name>.
 
     Retention never deletes what the cluster had before it went backwards or was replaced, nor the
     last state before a gap.
     """
-    url = single_arg(args, "backup delete expects a destination")
     catalog = Catalog.read(url)
     if unknown := set(names) - {each.name for each in catalog.generations}:
         fail(f"{url} has no generation {min(unknown)}: see `eskerctl backup list`")
@@ -380,26 +376,22 @@ def delete(args: Sequence[str], names: Sequence[str], yes: bool) -> None:
     emit(simple=lines, json=lambda: {"deleted": names}, fields=[("deleted", n) for n in names])
 
 
-def _locate_confirmed(catalog: Catalog, to: Moment | None) -> Point:
-    """Like `_locate`, but without any last changes whose users and roles are unknown."""
-    point = _locate(catalog, to)
-    confirmed = last_confirmed(catalog, point)
+def _locate(catalog: Catalog, to: Moment | None, *, old_auth: bool) -> Point:
+    """Like `Catalog.locate`, but if there is a choice, show the candidates and exit. Unless
+    `old_auth`, leave out any last changes whose users and roles are unknown.
+    """
+    try:
+        point = catalog.locate(to)
+    except SeveralEpochs as error:
+        _show_candidates(catalog, error.candidates)
+        fail("choose one with --generation. Nothing was written")
+    confirmed = point if old_auth else last_confirmed(catalog, point)
     if confirmed.revision < point.revision:
         problem = describe_unconfirmed(confirmed, point)
         if isinstance(to, int):
             fail(problem)
         click.echo(f"Warning: leaving out the last changes, because {problem}.", err=True)
     return confirmed
-
-
-def _locate(catalog: Catalog, moment: Moment | None) -> Point:
-    """Like `Catalog.locate`, but if there is a choice, show the candidates and exit."""
-    try:
-        point = catalog.locate(moment)
-    except SeveralEpochs as error:
-        _show_candidates(catalog, error.candidates)
-        fail("choose one with --generation. Nothing was written")
-    return point
 
 
 def _show_candidates(catalog: Catalog, candidates: Sequence[Point]) -> None:
@@ -477,19 +469,12 @@ def _next_steps(path: str, result: Restored, restored: int) -> Iterator[str]:
     yield "To run the cluster on it, create a new data directory for each member:"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
     for each in members:
-        yield "  " + shlex.join(
-            [
-                *("eskerctl", "snapshot", "restore", path, "--name", each.name),
-                *(
-                    "--data-dir",
-                    f"{each.name}.restored-{restored}",
-                    "--initial-cluster",
-                    cluster,
-                ),
-                *("--initial-advertise-peer-urls", ",".join(each.peerURLs or ())),
-                *(("--bump-revision", "0") if result.revision == restored else ()),
-            ]
-        )
+        words = ["eskerctl", "snapshot", "restore", path, "--name", each.name]
+        words += ["--data-dir", f"{each.name}.restored-{restored}", "--initial-cluster", cluster]
+        words += ["--initial-advertise-peer-urls", ",".join(each.peerURLs or ())]
+        if result.revision == restored:
+            words += ["--bump-revision", "0"]
+        yield "  " + shlex.join(words)
     yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
     yield "When you switch over, stop all members, and start each with its new --data-dir."
     yield f"Or, if they run esker, leave them running, and use `esker recover --snapshot {path}`."

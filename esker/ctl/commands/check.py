@@ -76,9 +76,6 @@ def _puts(prefix: bytes) -> Iterator[PutRequest]:
         yield PutRequest(prefix + os.urandom(KEY_BYTES), value)
 
 
-# perf
-
-
 @check.command("perf")
 @LOAD
 @click.option("--prefix", default="/etcdctl-check-perf/", help="prefix of the test keys")
@@ -155,8 +152,6 @@ def _clean_up(client: BlockingClient, prefix: bytes, compact: bool, defrag: bool
         untimed.at(endpoint).call(rpcs.DEFRAGMENT)
         click.echo(f'Defragmented "{endpoint}"')
 
-
-# datascale
 
 _RESIDENT = re.compile(rb"^process_resident_memory_bytes (\S+)$", re.MULTILINE)
 

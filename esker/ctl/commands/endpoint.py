@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 import click
 
@@ -52,11 +52,9 @@ def _query_endpoints(
     client = new_client()
     targets = endpoints(client, cluster)
     with ThreadPoolExecutor(max_workers=max(1, len(targets))) as pool:
-        futures = [
-            (target, pool.submit(lambda url: query(client.at(url)), target)) for target in targets
-        ]
+        futures = [pool.submit(lambda url: query(client.at(url)), target) for target in targets]
     rows, last_error = [], None
-    for target, future in futures:
+    for target, future in zip(targets, futures, strict=True):
         try:
             rows.append((target, future.result()))
         except Error as error:
@@ -65,8 +63,6 @@ def _query_endpoints(
             last_error = error
     return rows, last_error
 
-
-# status
 
 STATUS_TITLES = (
     "ENDPOINT",
@@ -151,38 +147,33 @@ def _status_fields(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[Field
         yield BLANK
 
 
-# health
-
-
-class ProbeResult(NamedTuple):
-    took: float
-    error: str
-
-
 @endpoint.command("health")
 @CLUSTER
 def health(cluster: bool) -> None:
     """Read a key through each endpoint and report its health and latency."""
-    rows, _ = _query_endpoints(cluster, "health", _probe)
+    probes, _ = _query_endpoints(cluster, "health", _probe)
+    rows = [(target, not error, human_seconds(took), error) for target, (took, error) in probes]
     emit(
         simple=[],
         json=lambda: [
-            {"endpoint": target, "health": not probe.error, "took": human_seconds(probe.took)}
-            | ({"error": probe.error} if probe.error else {})
-            for target, probe in rows
+            {"endpoint": target, "health": healthy, "took": took}
+            | ({"error": error} if error else {})
+            for target, healthy, took, error in rows
         ],
         fields=_health_fields(rows),
-        table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), _health_rows(rows)),
+        table=(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), rows),
     )
-    if write_format() == "simple":
-        for target, probe in rows:
-            click.echo(_health_line(target, probe), err=bool(probe.error))
-    if any(probe.error for _, probe in rows):
+    for target, healthy, took, error in rows if write_format() == "simple" else ():
+        if healthy:
+            click.echo(f"{target} is healthy: successfully committed proposal: took = {took}")
+        else:
+            click.echo(f"{target} is unhealthy: failed to commit proposal: {error}", err=True)
+    if any(error for *_, error in rows):
         fail("unhealthy cluster")
 
 
-def _probe(client: BlockingClient) -> ProbeResult:
-    """Do a linearizable read, which needs a quorum, and then check for alarms."""
+def _probe(client: BlockingClient) -> tuple[float, str]:
+    """Read with a quorum, and check for alarms. Return the seconds that took, and any problem."""
     started, problem = time.monotonic(), ""
     try:
         client.get("health")
@@ -194,32 +185,16 @@ def _probe(client: BlockingClient) -> ProbeResult:
     else:
         active = "".join(f"{AlarmType(alarm.alarm).name} " for alarm in alarms)
         problem = f"Active Alarm(s): {active}" if active else ""
-    return ProbeResult(time.monotonic() - started, problem)
+    return time.monotonic() - started, problem
 
 
-def _health_line(target: str, probe: ProbeResult) -> str:
-    if probe.error:
-        return f"{target} is unhealthy: failed to commit proposal: {probe.error}"
-    took = human_seconds(probe.took)
-    return f"{target} is healthy: successfully committed proposal: took = {took}"
-
-
-def _health_rows(rows: Sequence[tuple[str, ProbeResult]]) -> list[tuple[object, ...]]:
-    return [
-        (target, not probe.error, human_seconds(probe.took), probe.error) for target, probe in rows
-    ]
-
-
-def _health_fields(rows: Sequence[tuple[str, ProbeResult]]) -> Iterator[Field]:
-    for target, probe in rows:
+def _health_fields(rows: Sequence[tuple[str, bool, str, str]]) -> Iterator[Field]:
+    for target, healthy, took, error in rows:
         yield "Endpoint", target
-        yield "Health", not probe.error
-        yield "Took", Bare(human_seconds(probe.took))
-        yield "Error", Bare(probe.error)
+        yield "Health", healthy
+        yield "Took", Bare(took)
+        yield "Error", Bare(error)
         yield BLANK
-
-
-# hashkv
 
 
 @endpoint.command("hashkv")

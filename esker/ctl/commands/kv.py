@@ -31,8 +31,7 @@ from esker.ctl.options import (
     key_range,
     new_client,
     parse_int,
-    require_no_args,
-    single_arg,
+    takes,
     write_format,
 )
 from esker.ctl.parsing import Command
@@ -79,9 +78,6 @@ def _range(command: str, args: Sequence[str], prefix: bool, from_key: bool) -> t
     return key_range(args, prefix=prefix, from_key=from_key)
 
 
-# put
-
-
 @click.command("put", cls=Command)
 @ARGS
 @click.option("--lease", default="0", help="lease ID (hexadecimal) to attach to the key")
@@ -116,9 +112,6 @@ def put_request(
             fail("put command needs 1 argument and input from stdin or 2 arguments", BAD_ARGUMENTS)
     lease_id = parse_int(lease, "bad lease ID ({}), expecting ID in Hex", base=16)
     return PutRequest(os.fsencode(args[0]), value, lease_id, prev_kv, ignore_value, ignore_lease)
-
-
-# get
 
 
 @click.command("get", cls=Command)
@@ -225,9 +218,6 @@ def _can_paginate(request: RangeRequest) -> bool:
     return bool(request.range_end) and not (request.limit or request.count_only or is_sorted)
 
 
-# del
-
-
 @click.command("del", cls=Command)
 @ARGS
 @PREFIX
@@ -262,8 +252,6 @@ def delete_request(
     return request
 
 
-# txn
-
 _REQUESTS: dict[str, tuple[click.Command, Callable[..., op.Operation]]] = {
     "put": (put, partial(put_request, stdin=False)),
     "get": (get, get_request),
@@ -272,15 +260,14 @@ _REQUESTS: dict[str, tuple[click.Command, Callable[..., op.Operation]]] = {
 
 
 @click.command("txn", cls=Command)
-@ARGS
+@takes(error="txn command does not accept argument")
 @click.option("-i", "--interactive", is_flag=True, help="print a prompt for each list")
-def txn(args: Sequence[str], interactive: bool) -> None:
+def txn(interactive: bool) -> None:
     """Compare keys and atomically read or change them.
 
     Reads three lists from standard input, each ended by a blank line: the comparisons, the success
     requests and the failure requests.
     """
-    require_no_args(args, "txn command does not accept argument")
     client = new_client(table=False)
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     compares, success, failure = titles if interactive else ("", "", "")
@@ -307,15 +294,11 @@ def parse_request(line: str) -> op.Operation:
         return build(**ctx.params)
 
 
-# compaction
-
-
 @click.command("compaction", cls=Command)
-@ARGS
+@takes("number", error="compaction command needs 1 argument")
 @click.option("--physical", is_flag=True, help="wait until the old revisions are deleted")
-def compaction(args: Sequence[str], physical: bool) -> None:
+def compaction(number: str, physical: bool) -> None:
     """Discard the history before a revision: compaction <revision>."""
-    arg = single_arg(args, "compaction command needs 1 argument")
-    revision = parse_int(arg, "{}", exit_code=ERROR)
+    revision = parse_int(number, "{}", exit_code=ERROR)
     new_client(no_deadline=physical).call(rpcs.COMPACT, CompactionRequest(revision, physical))
     click.echo(f"compacted revision {revision}")

@@ -9,13 +9,12 @@ import click
 
 from esker.client import Error, rpcs
 from esker.ctl.options import (
-    ARGS,
     BAD_CONNECTION,
     error_text,
     fail,
     new_client,
     parse_int,
-    single_arg,
+    takes,
     until_interrupted,
     write_format,
 )
@@ -58,20 +57,15 @@ def _show(
     )
 
 
-def _lease_id(args: Sequence[str], message: str) -> int:
-    arg = single_arg(args, message)
-    return parse_int(arg, "bad lease ID arg ({}), expecting ID in Hex", base=16)
-
-
-# grant
+def _lease_id(hex_id: str) -> int:
+    return parse_int(hex_id, "bad lease ID arg ({}), expecting ID in Hex", base=16)
 
 
 @lease.command("grant")
-@ARGS
-def grant(args: Sequence[str]) -> None:
+@takes("seconds", error="lease grant command needs TTL argument")
+def grant(seconds: str) -> None:
     """Grant a lease: lease grant <seconds>."""
-    arg = single_arg(args, "lease grant command needs TTL argument")
-    ttl = parse_int(arg, "bad TTL ({})")
+    ttl = parse_int(seconds, "bad TTL ({})")
     try:
         response = new_client(table=False).call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl))
     except Error as error:
@@ -82,31 +76,24 @@ def grant(args: Sequence[str]) -> None:
     _show(response, [line], json_fields, [("ID", display_id(lease_id, 16)), ("TTL", granted)])
 
 
-# revoke
-
-
 @lease.command("revoke")
-@ARGS
-def revoke(args: Sequence[str]) -> None:
+@takes("hex_id", error="lease revoke command needs 1 argument")
+def revoke(hex_id: str) -> None:
     """Revoke a lease and delete its keys: lease revoke <lease ID>."""
-    lease_id = _lease_id(args, "lease revoke command needs 1 argument")
+    lease_id = _lease_id(hex_id)
     try:
         response = new_client(table=False).call(rpcs.LEASE_REVOKE, LeaseRevokeRequest(lease_id))
     except Error as error:
         fail(f"failed to revoke lease ({error_text(error)})")
-    line = f"lease {format_lease_id(lease_id)} revoked"
-    emit_response(response, [line])
-
-
-# timetolive
+    emit_response(response, [f"lease {format_lease_id(lease_id)} revoked"])
 
 
 @lease.command("timetolive")
-@ARGS
+@takes("hex_id", error="lease timetolive command needs lease ID as argument")
 @click.option("--keys", is_flag=True, help="also show the attached keys")
-def timetolive(args: Sequence[str], keys: bool) -> None:
+def timetolive(hex_id: str, keys: bool) -> None:
     """Show a lease's remaining TTL: lease timetolive <lease ID>."""
-    lease_id = _lease_id(args, "lease timetolive command needs lease ID as argument")
+    lease_id = _lease_id(hex_id)
     request = LeaseTimeToLiveRequest(lease_id, keys)
     response = new_client(table=False).call(rpcs.LEASE_TIME_TO_LIVE, request)
     remaining, granted, attached = response.TTL, response.grantedTTL, response.keys
@@ -127,9 +114,6 @@ def _time_line(lease_id: int, remaining: int, granted: int, keys: Sequence[bytes
     return line
 
 
-# list
-
-
 @lease.command("list")
 def lease_list() -> None:
     """List all leases."""
@@ -140,16 +124,13 @@ def lease_list() -> None:
     _show(response, lines, json_fields, [("ID", display_id(one, 16)) for one in found])
 
 
-# keep-alive
-
-
 @lease.command("keep-alive")
-@ARGS
+@takes("hex_id", error="lease keep-alive command needs lease ID as argument")
 @click.option("--once", is_flag=True, help="renew once and exit")
 @until_interrupted
-def keep_alive(args: Sequence[str], once: bool) -> None:
+def keep_alive(hex_id: str, once: bool) -> None:
     """Keep a lease alive until interrupted: lease keep-alive <lease ID>."""
-    lease_id = _lease_id(args, "lease keep-alive command needs lease ID as argument")
+    lease_id = _lease_id(hex_id)
     client, request = new_client(table=False), LeaseKeepAliveRequest(lease_id)
     while (response := client.call(rpcs.LEASE_KEEP_ALIVE, request)).TTL > 0:
         _show_renewal(response)
@@ -167,9 +148,5 @@ def keep_alive(args: Sequence[str], once: bool) -> None:
 def _show_renewal(response: LeaseKeepAliveResponse) -> None:
     lease_id, ttl = response.ID, response.TTL
     line = f"lease {format_lease_id(lease_id)} keepalived with TTL({ttl})"
-    _show(
-        response,
-        [line],
-        {"ID": lease_id, "TTL": ttl},
-        [("ID", display_id(lease_id, 16)), ("TTL", ttl)],
-    )
+    fields = [("ID", display_id(lease_id, 16)), ("TTL", ttl)]
+    _show(response, [line], {"ID": lease_id, "TTL": ttl}, fields)

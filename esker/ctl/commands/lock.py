@@ -60,9 +60,6 @@ def _raise_signaled(signum: int, frame: FrameType | None) -> None:
     raise Signaled
 
 
-# lock
-
-
 @click.command("lock", cls=Command)
 @ARGS
 @click.option(
@@ -117,9 +114,6 @@ def _show_and_wait(client: BlockingClient, held: BlockingLock) -> None:
     """Print the lock or leader key as `get` would, and wait until it is lost."""
     show(client.call(rpcs.RANGE, op.get(held.key)))
     held.wait()
-
-
-# elect
 
 
 @click.command("elect", cls=Command)

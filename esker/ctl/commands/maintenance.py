@@ -16,8 +16,7 @@ from esker.ctl.options import (
     error_text,
     fail,
     new_client,
-    require_no_args,
-    single_arg,
+    takes,
 )
 from esker.ctl.output import BLANK, Bare, Field, display_id, emit_response, human_seconds
 from esker.ctl.parsing import Command, Group
@@ -65,18 +64,16 @@ def alarm() -> None:
 
 
 @alarm.command("list")
-@ARGS
-def alarm_list(args: Sequence[str]) -> None:
+@takes(error="alarm list command accepts no arguments")
+def alarm_list() -> None:
     """List the active alarms."""
-    require_no_args(args, "alarm list command accepts no arguments")
     _show(new_client(table=False).call(rpcs.ALARM))
 
 
 @alarm.command("disarm")
-@ARGS
-def alarm_disarm(args: Sequence[str]) -> None:
+@takes(error="alarm disarm command accepts no arguments")
+def alarm_disarm() -> None:
     """Disarm all alarms and list them."""
-    require_no_args(args, "alarm disarm command accepts no arguments")
     client = new_client(table=False)
     response = client.call(rpcs.ALARM)
     for raised in response.alarms:
@@ -118,15 +115,16 @@ def downgrade_enable(args: Sequence[str]) -> None:
 
 
 @downgrade.command("cancel")
-@ARGS
-def downgrade_cancel(args: Sequence[str]) -> None:
+@takes(error="downgrade cancel command accepts no arguments")
+def downgrade_cancel() -> None:
     """Cancel the downgrade in progress."""
-    require_no_args(args, "downgrade cancel command accepts no arguments")
     _downgrade("cancel", "")
 
 
 def _target_version(args: Sequence[str]) -> str:
-    return single_arg(args, "too many arguments" if args else "TARGET_VERSION not provided")
+    if len(args) != 1:
+        fail("too many arguments" if args else "TARGET_VERSION not provided", BAD_ARGUMENTS)
+    return args[0]
 
 
 def _downgrade(action: str, version: str) -> None:

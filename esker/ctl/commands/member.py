@@ -19,7 +19,7 @@ from esker.ctl.options import (
     fail,
     new_client,
     setting,
-    single_arg,
+    takes,
 )
 from esker.ctl.output import BLANK, Field, as_json, display_id, emit, emit_response, header_fields
 from esker.ctl.parsing import Command, Group
@@ -127,10 +127,6 @@ def _find(arg: str) -> m.Member:
     return m.Member(member_id)
 
 
-def _member_id(args: Sequence[str]) -> int:
-    return _find(single_arg(args, "member ID is not provided")).ID
-
-
 def _urls(peer_urls: str) -> list[str]:
     if not peer_urls:
         fail("member peer urls not provided", BAD_ARGUMENTS)
@@ -176,17 +172,17 @@ def _show_added(name: str, response: m.MemberAddResponse) -> None:
 
 
 @member.command("replace")
-@ARGS
-def replace(args: Sequence[str]) -> None:
+@takes("name_or_id", error="member name not provided")
+def replace(name_or_id: str) -> None:
     """Replace a member whose data is corrupt or lost: member replace <name or ID>.
 
     Removes the member, clears its alarms, and adds it back with a new ID and the same peer URLs.
     Then start it with an empty data directory and the printed settings; it will catch up from the
     leader.
     """
-    old = _find(single_arg(args, "member name not provided"))
+    old = _find(name_or_id)
     if not old.name:
-        fail(f"no member that has started has the name or ID {args[0]!r}", BAD_ARGUMENTS)
+        fail(f"no member that has started has the name or ID {name_or_id!r}", BAD_ARGUMENTS)
     client = _survivor_of(old).with_options(retry_timeout=REPLACE_SECONDS)
     is_removed = False
     try:
@@ -226,39 +222,39 @@ def _how_to_finish(old: m.Member, endpoints: Sequence[str]) -> str:
 
 
 @member.command("remove")
-@ARGS
-def remove(args: Sequence[str]) -> None:
+@takes("name_or_id", error="member ID is not provided")
+def remove(name_or_id: str) -> None:
     """Remove a member from the cluster: member remove <name or ID>."""
-    request = m.MemberRemoveRequest(_member_id(args))
+    request = m.MemberRemoveRequest(_find(name_or_id).ID)
     response = new_client().call(rpcs.MEMBER_REMOVE, request)
     _show(response, [_change_line(response, request.ID, "removed from")])
 
 
 @member.command("update")
-@ARGS
+@takes("name_or_id", error="member ID is not provided")
 @PEER_URLS
-def update(args: Sequence[str], peer_urls: str) -> None:
+def update(name_or_id: str, peer_urls: str) -> None:
     """Change the peer URLs of a member: member update <name or ID>."""
-    arg, urls = single_arg(args, "member ID is not provided"), _urls(peer_urls)
-    request = m.MemberUpdateRequest(_find(arg).ID, urls)
+    urls = _urls(peer_urls)
+    request = m.MemberUpdateRequest(_find(name_or_id).ID, urls)
     response = new_client().call(rpcs.MEMBER_UPDATE, request)
     _show(response, [_change_line(response, request.ID, "updated in")])
 
 
 @member.command("promote")
-@ARGS
-def promote(args: Sequence[str]) -> None:
+@takes("name_or_id", error="member ID is not provided")
+def promote(name_or_id: str) -> None:
     """Promote a learner to a voting member: member promote <name or ID>."""
-    request = m.MemberPromoteRequest(_member_id(args))
+    request = m.MemberPromoteRequest(_find(name_or_id).ID)
     response = new_client().call(rpcs.MEMBER_PROMOTE, request)
     _show(response, [_change_line(response, request.ID, "promoted in")])
 
 
 @click.command("move-leader", cls=Command)
-@ARGS
-def move_leader(args: Sequence[str]) -> None:
+@takes("name_or_id", error="move-leader command needs 1 argument")
+def move_leader(name_or_id: str) -> None:
     """Transfer leadership to a member: move-leader <name or ID>."""
-    target = _find(single_arg(args, "move-leader command needs 1 argument")).ID
+    target = _find(name_or_id).ID
     client = new_client()
     for candidate in map(client.at, client.endpoints):
         try:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 import click
 
 from esker.client import BlockingClient, Error, Settings, connect_blocking
 from esker.ctl.options import (
-    ARGS,
     BAD_ARGUMENTS,
     INTERRUPTED,
     error_text,
@@ -20,7 +19,7 @@ from esker.ctl.options import (
     new_client,
     parse_endpoints,
     prompt_password,
-    single_arg,
+    takes,
     until_interrupted,
 )
 from esker.ctl.parsing import Command
@@ -31,7 +30,7 @@ REPORT_SECONDS = 30.0
 
 
 @click.command("make-mirror", cls=Command)
-@ARGS
+@takes("destination", error="make-mirror takes one destination argument")
 @click.option("--prefix", default="", help="mirror only keys with this prefix")
 @click.option("--dest-prefix", default="", help="replace --prefix with this at the destination")
 @click.option("--no-dest-prefix", is_flag=True, help="strip --prefix at the destination")
@@ -50,7 +49,7 @@ REPORT_SECONDS = 30.0
 @until_interrupted
 def make_mirror(
     *,
-    args: Sequence[str],
+    destination: str,
     prefix: str,
     dest_prefix: str,
     no_dest_prefix: bool,
@@ -62,7 +61,6 @@ def make_mirror(
 
     Prints the number of keys and changes copied every 30 seconds.
     """
-    destination = single_arg(args, "make-mirror takes one destination argument")
     if dest_prefix and no_dest_prefix:
         message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time"
         fail(f"{message}, choose one", BAD_ARGUMENTS)

@@ -151,10 +151,11 @@ def _visible_prefixes(client: BlockingClient) -> Sequence[PrefixUsage]:
 
 def _show(response: QuotaResponse, prefixes: Sequence[PrefixUsage]) -> None:
     listed = {"prefixes": list(map(as_json, prefixes))} if prefixes else {}
+    own = ("Quota", response.quota), ("Replicated", response.replicated)
     emit(
         simple=[_line(response), *_prefix_lines(prefixes)],
         json=lambda: as_json(response) | listed,
-        fields=chain(_fields(response), _prefix_fields(prefixes)),
+        fields=chain(header_fields(response), own, _prefix_fields(prefixes)),
         table=(_TITLES, map(_prefix_row, prefixes)),
     )
 
@@ -168,12 +169,6 @@ def _line(response: QuotaResponse) -> str:
         source = "lowered to fit this member's `ulimit -v` or LimitAS="
     amount = "no quota" if size == NO_QUOTA_BYTES else f"{size} bytes ({human_bytes(size)})"
     return f"{amount}, {source}"
-
-
-def _fields(response: QuotaResponse) -> Iterator[Field]:
-    yield from header_fields(response)
-    yield "Quota", response.quota
-    yield "Replicated", response.replicated
 
 
 def _prefix_row(usage: PrefixUsage) -> tuple[str, ...]:

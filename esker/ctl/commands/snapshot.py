@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from typing import Any
 
 import click
 
-from esker.ctl.options import ARGS, BAD_ARGUMENTS, IO_ERROR, fail, new_client, single_arg
+from esker.ctl.options import BAD_ARGUMENTS, IO_ERROR, fail, new_client, takes
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
@@ -47,17 +46,13 @@ def snapshot() -> None:
     """Save, inspect, verify, restore and convert snapshots."""
 
 
-# save
-
-
 @snapshot.command("save")
-@ARGS
-def save(args: Sequence[str]) -> None:
+@takes("path", error="snapshot save expects one argument")
+def save(path: str) -> None:
     """Save a member's data to a file: snapshot save <filename>.
 
     With several endpoints, the first healthy follower is used, or else the leader.
     """
-    path = single_arg(args, "snapshot save expects one argument")
     client = new_client(no_deadline=True)
     endpoint = choose_endpoint(client, TERMINAL)
     try:
@@ -68,46 +63,28 @@ def save(args: Sequence[str]) -> None:
     click.echo(f"Snapshot saved at {path}")
 
 
-# status
-
-
 @snapshot.command("status")
-@ARGS
-def status(args: Sequence[str]) -> None:
+@takes("path", error="snapshot status expects one argument")
+def status(path: str) -> None:
     """Show a snapshot's hash, revision, key count and size: snapshot status <filename>."""
-    path = single_arg(args, "snapshot status expects one argument")
     found = summarize(path)
     size = human_bytes(found.size)
     row = (f"{found.hash:x}", str(found.revision), str(found.keys), size, found.version)
     emit(
         simple=[", ".join(row)],
-        json=lambda: {
-            "hash": found.hash,
-            "revision": found.revision,
-            "totalKey": found.keys,
-            "totalSize": found.size,
-            "version": found.version,
-        },
-        fields=[
-            ("Hash", found.hash),
-            ("Revision", found.revision),
-            ("Keys", found.keys),
-            ("Size", found.size),
-            ("Version", found.version),
-        ],
+        json=lambda: dict(
+            zip(("hash", "revision", "totalKey", "totalSize", "version"), found, strict=True)
+        ),
+        fields=zip(("Hash", "Revision", "Keys", "Size", "Version"), found, strict=True),
         table=(("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"), [row]),
     )
 
 
-# hashkv
-
-
 @click.command("hashkv", cls=Command)
-@ARGS
+@takes("path", error="hashkv expects one argument")
 @click.option("--rev", default=0, help="hash the history up to this revision (default: latest)")
-def hashkv(args: Sequence[str], rev: int) -> None:
+def hashkv(path: str, rev: int) -> None:
     """Show what `endpoint hashkv` would for a snapshot or a database: hashkv <filename>."""
-    path = single_arg(args, "hashkv expects one argument")
     require_complete(path)
     check_digest(path, required=False)
     try:
@@ -122,18 +99,14 @@ def hashkv(args: Sequence[str], rev: int) -> None:
     )
 
 
-# verify
-
-
 @snapshot.command("verify")
-@ARGS
+@takes("path", error="snapshot verify expects one argument")
 @click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
-def verify(args: Sequence[str], wal_dir: str) -> None:
+def verify(path: str, wal_dir: str) -> None:
     """Check a backup or a stopped member completely: snapshot verify <filename or data directory>.
 
     Says which parts are intact, and exits with status 1 unless all are. Changes nothing.
     """
-    path = single_arg(args, "snapshot verify expects one argument")
     directories = Directories.under(path, wal_dir)
     try:
         if not os.path.isdir(path):
@@ -162,11 +135,8 @@ def verify(args: Sequence[str], wal_dir: str) -> None:
         fail("the database cannot be used; recover from another member or another backup")
 
 
-# restore
-
-
 @snapshot.command("restore")
-@ARGS
+@takes("path", error="snapshot restore expects one argument")
 @click.option("--name", default="default", help="name of the member")
 @click.option("--data-dir", default="", help="data directory to create (<name>.esker)")
 @click.option("--wal-dir", default="", help="WAL directory")
@@ -186,7 +156,7 @@ def verify(args: Sequence[str], wal_dir: str) -> None:
 @click.option("--initial-memory-map-size", type=int, expose_value=False, hidden=True)
 def restore(
     *,
-    args: Sequence[str],
+    path: str,
     data_dir: str,
     skip_hash_check: bool,
     bump_revision: int | None,
@@ -199,7 +169,6 @@ def restore(
     file is a snapshot of esker or etcd, member/snap/db from a stopped etcd, or data.mdb from a
     stopped member. The last two end without a SHA-256 digest, so they need --skip-hash-check.
     """
-    path = single_arg(args, "snapshot restore expects one argument")
     if mark_compacted and bump_revision == 0:
         fail("--mark-compacted needs a --bump-revision above 0", BAD_ARGUMENTS)
     flags["bump_revision"] = SAFE_BUMP if bump_revision is None else bump_revision
@@ -224,20 +193,14 @@ def restore(
         TERMINAL.note(f"Its revision is bumped to {revision}, and its history is compacted.")
 
 
-# convert
-
-
 @snapshot.command("convert")
-@ARGS
-def convert(args: Sequence[str]) -> None:
+@takes("path", "target", error="snapshot convert expects two arguments: a snapshot and a new file")
+def convert(path: str, target: str) -> None:
     """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
 
     The file is data.mdb from a stopped member. It lacks the last writes if that member crashed or
     was lagging.
     """
-    if len(args) != 2:
-        fail("snapshot convert expects two arguments: a snapshot and a new file", BAD_ARGUMENTS)
-    path, target = args
     require_complete(path)
     check_digest(path, required=False)
     if is_etcd_file(path):
