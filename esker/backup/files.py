@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from io import BytesIO
 from itertools import islice
-from typing import IO, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import msgspec
 import zstandard
@@ -242,12 +242,9 @@ def _fetch(destination: Destination, file: File, target: IO[bytes]) -> None:
         raise BadBackupFile(file.name, "is truncated or altered")
 
 
-def _checksum(file: IO[bytes]) -> str:
+def _checksum(file: Any) -> str:
     file.seek(0)
-    digest = hashlib.sha256()
-    while chunk := file.read(1 << 20):
-        digest.update(chunk)
-    return digest.hexdigest()[:_CHECKSUM_DIGITS]
+    return hashlib.file_digest(file, "sha256").hexdigest()[:_CHECKSUM_DIGITS]
 
 
 def _stamp(seconds: float) -> str:

@@ -134,9 +134,7 @@ class Tail:
         has_more = bool(files) and contents.more_ttls
         unknown = set(attached.values()) - ttls.keys() if has_more else set()
         later = [
-            file
-            for file in generation.changes
-            if file.after >= self.revision and file.last > self.revision
+            f for f in generation.changes if f.after >= self.revision and f.last > self.revision
         ]
         ttls |= self._look_ahead(destination, later[:_LOOK_AHEAD_FILES], unknown)
         self.leases = {lease: ttls.get(lease, 0) for lease in attached.values()}
@@ -207,18 +205,18 @@ class History:
     def __init__(self, base: File, snapshot: BboltFile, tail: Tail) -> None:
         self.base, self.tail = base, tail
         self.auth = snapshot_auth(snapshot)
-        self._snapshot = snapshot
+        self.snapshot = snapshot
         self.compacted = max(tail.compacted, snapshot_revisions(snapshot)[0])
 
     def rows(self) -> Iterator[tuple[bytes, bytes, bytes]]:
         """Yield every change as (row key, key, message), in revision order."""
-        yield from snapshot_changes(self._snapshot)
+        yield from snapshot_changes(self.snapshot)
         yield from self.tail.rows()
 
     def members(self) -> list[EtcdMember]:
         """Return the members at the time of the snapshot that had started by then."""
         try:
-            rows = self._snapshot.rows(b"members")
+            rows = self.snapshot.rows(b"members")
             found = [msgspec.json.decode(row, type=EtcdMember) for _, row in rows]
         except msgspec.DecodeError as error:
             raise DamagedFile(f"a member cannot be decoded: {error}") from error
@@ -248,7 +246,7 @@ class History:
 
         A `compacted` beyond the last change becomes the database's current revision.
         """
-        meta = dict(self._snapshot.rows(b"meta"))
+        meta = dict(self.snapshot.rows(b"meta"))
         if compacted:
             meta |= dict.fromkeys(_COMPACTION_MARKS, row_key(compacted, 0))
         replaced: dict[bytes, Iterable[Row]] = {
@@ -258,13 +256,9 @@ class History:
             b"alarm": [],
         }
         writer = BboltWriter(file)
-        for bucket in sorted({*self._snapshot.buckets, *buckets}):
-            writer.add_bucket(bucket, replaced.get(bucket, self._snapshot.rows(bucket)))
+        for bucket in sorted({*self.snapshot.buckets, *buckets}):
+            writer.add_bucket(bucket, replaced.get(bucket, self.snapshot.rows(bucket)))
         writer.finish()
-
-    def lease_rows(self, default_ttl: int) -> tuple[list[Row], list[int]]:
-        """Return the snapshot's leases and the newer ones, and those that got `default_ttl`."""
-        return self.tail.lease_rows(dict(self._snapshot.rows(b"lease")), default_ttl)
 
     def _uncompacted(self, compacted: int, reporter: Reporter) -> Iterator[Row]:
         live = self._live_rows(compacted)
@@ -343,7 +337,7 @@ def write_snapshot(
     """
     with open_history(catalog, point, reporter) as history, atomic_write(path) as part:
         wanted, source = history.tail.auth, history.base._replace(auth=history.auth)
-        leases, guessed = history.lease_rows(lease_ttl)
+        leases, guessed = history.tail.lease_rows(dict(history.snapshot.rows(b"lease")), lease_ttl)
         buckets = {b"lease": leases}
         if not source.auth.covers(wanted):
             if later := _later_auth(catalog, point, history):

@@ -74,9 +74,6 @@ def emit(
                 click.echo(row)
 
 
-# Bytes and numbers
-
-
 def display_lines(items: Iterable[bytes]) -> bytes:
     """Return keys and values for simple output, one per line: raw, or as `\\x..` with --hex."""
     if setting("hex", False):
@@ -93,9 +90,6 @@ def human_seconds(seconds: float) -> str:
     if seconds < 1:
         return f"{seconds * 1e3:.6g}ms"
     return f"{seconds:.9g}s"
-
-
-# JSON and protobuf
 
 
 def b64(data: bytes) -> str:
@@ -125,9 +119,6 @@ def _as_protobuf(message: object) -> bytes:
 def _header_of(message: object) -> ResponseHeader:
     """Return an empty header if there is none, as in the alarms of etcd 3.4."""
     return message.header if isinstance(message, Response) else ResponseHeader()
-
-
-# Fields
 
 
 def field_lines(fields: Iterable[Field]) -> Iterator[str]:
@@ -178,9 +169,6 @@ def pair_fields(pair: KeyValue, prefix: str = "") -> Iterator[Field]:
     yield f"{prefix}Version", pair.version
     yield f"{prefix}Value", pair.value
     yield f"{prefix}Lease", display_id(pair.lease, 16)
-
-
-# Tables
 
 
 def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:

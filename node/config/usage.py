@@ -104,7 +104,8 @@ def page() -> str:
         for item in items:
             name, help_text = _name(item), _escaped(item.metadata["help"])
             default = f"`{_default(item)}`" if _default(item) else ""
-            lines += [f"| `--{name}` | {default} | {_in_etcd(name)} | {help_text} |"]
+            in_etcd = "no such flag" if name in ONLY_ESKER else OTHER_DEFAULTS.get(name, "same")
+            lines += [f"| `--{name}` | {default} | {in_etcd} | {help_text} |"]
         lines += [""]
     reasons = defaultdict(list)
     for name, flag in UNUSED.items():
@@ -120,10 +121,6 @@ def _groups() -> Iterator[tuple[str, Iterator[Field[Any]]]]:
 
 def _name(item: Field[Any]) -> str:
     return item.name.replace("_", "-")
-
-
-def _in_etcd(name: str) -> str:
-    return "no such flag" if name in ONLY_ESKER else OTHER_DEFAULTS.get(name, "same")
 
 
 def _default(item: Field[Any]) -> str:

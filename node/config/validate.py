@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from typing import Any
 
 from esker.node.config import values
 from esker.node.config.ciphers import OPENSSL_NAMES, TLS13_NAMES
@@ -19,7 +20,9 @@ def find_errors(config: NodeConfig) -> Iterator[str]:
     yield from _timing_errors(config)
     yield from _auth_token_errors(config)
     yield from _address_errors(config)
-    yield from _log_errors(config)
+    files = [output for output in config.log_outputs if output not in STREAMS]
+    if config.enable_log_rotation and len(files) != 1:
+        yield "--enable-log-rotation: needs exactly one file in --log-outputs"
     for prefix in ("", "peer-"):
         yield from _certificate_errors(config, prefix)
     yield from _tls_choice_errors(config)
@@ -38,8 +41,12 @@ def find_warnings(config: NodeConfig) -> Iterator[str]:
         )
     for prefix, urls in (("", config.client_urls), ("peer-", config.listen_peer_urls)):
         name = f"{prefix}client-cert-auth"
-        if getattr(config, name.replace("-", "_")) and not any(map(values.uses_tls, urls)):
+        if _value(config, name) and not any(map(values.uses_tls, urls)):
             yield f"--{name} has no effect: no listen URL uses https://"
+
+
+def _value(config: NodeConfig, flag: str) -> Any:
+    return getattr(config, flag.replace("-", "_"))
 
 
 def _timing_errors(config: NodeConfig) -> Iterator[str]:
@@ -74,72 +81,54 @@ def _address_errors(config: NodeConfig) -> Iterator[str]:
     if not config.name or "=" in config.name or "," in config.name:
         yield f"--name: {config.name!r} must not be empty or contain '=' or ','"
     listen_urls: tuple[str, ...] = ()
-    for flag in (
-        "listen-client-urls",
-        "listen-client-http-urls",
-        "listen-peer-urls",
-        "listen-metrics-urls",
-    ):
-        urls: tuple[str, ...] = getattr(config, flag.replace("-", "_"))
+    for kind in ("client", "client-http", "peer", "metrics"):
+        flag = f"listen-{kind}-urls"
+        urls: tuple[str, ...] = _value(config, flag)
         listen_urls += urls
-        if not urls and flag in ("listen-client-urls", "listen-peer-urls"):
+        if not urls and kind in ("client", "peer"):
             yield f"--{flag}: needs at least one URL"
         for url in urls:
             if not values.binds(url):
                 yield f"--{flag}: {url} must have an IP address or localhost as its host"
     for flag in ("advertise-client-urls", "initial-advertise-peer-urls"):
-        if not getattr(config, flag.replace("-", "_")):
+        if not _value(config, flag):
             yield f"--{flag}: needs at least one URL"
     for url in values.duplicates(listen_urls):
         yield f"{url} appears twice among the listen URLs"
 
 
-def _log_errors(config: NodeConfig) -> Iterator[str]:
-    files = [output for output in config.log_outputs if output not in STREAMS]
-    if config.enable_log_rotation and len(files) != 1:
-        yield "--enable-log-rotation: needs exactly one file in --log-outputs"
-
-
 def _certificate_errors(config: NodeConfig, prefix: str) -> Iterator[str]:
     """Check the TLS files for clients (`prefix` is empty) or peers (`peer-`)."""
 
-    def setting(name: str) -> str:
-        value: str = getattr(config, (prefix + name).replace("-", "_"))
-        return value
-
-    certificate, key = setting("cert-file"), setting("key-file")
-    ca_file = setting("trusted-ca-file")
+    names = [prefix + name for name in ("cert-file", "key-file", "trusted-ca-file")]
+    crl_flag = f"{prefix or 'client-'}crl-file"
+    files = {flag: _value(config, flag) for flag in (*names, crl_flag)}
+    certificate, key, ca_file, crl_file = files.values()
     urls = config.listen_peer_urls if prefix else config.client_urls + config.listen_metrics_urls
     if bool(certificate) != bool(key):
         yield f"--{prefix}cert-file and --{prefix}key-file must be given together"
     if not any(map(values.uses_tls, urls)) and not certificate:
         # Nothing uses TLS, so the other settings have no effect. etcd accepts them too.
         return
-    if not certificate and not setting("auto-tls"):
+    if not certificate and not _value(config, f"{prefix}auto-tls"):
         yield (
             f"--{prefix}cert-file and --{prefix}key-file are required to listen on https"
             f" (or --{prefix}auto-tls)"
         )
-    if setting("client-cert-auth") and not ca_file:
+    if _value(config, f"{prefix}client-cert-auth") and not ca_file:
         yield f"--{prefix}client-cert-auth: needs --{prefix}trusted-ca-file"
-    crl_flag = f"{prefix or 'client-'}crl-file"
-    crl_file: str = getattr(config, crl_flag.replace("-", "_"))
     if crl_file and not ca_file:
         yield f"--{crl_flag}: needs --{prefix}trusted-ca-file"
-    files = {f"{prefix}{name}": setting(name) for name in ("cert-file", "key-file")}
-    files |= {f"{prefix}trusted-ca-file": ca_file, crl_flag: crl_file}
     if prefix:
-        files |= {
-            "peer-client-cert-file": config.peer_client_cert_file,
-            "peer-client-key-file": config.peer_client_key_file,
-        }
+        files["peer-client-cert-file"] = config.peer_client_cert_file
+        files["peer-client-key-file"] = config.peer_client_key_file
         if bool(config.peer_client_cert_file) != bool(config.peer_client_key_file):
             yield "--peer-client-cert-file and --peer-client-key-file must be given together"
     for flag, path in files.items():
         if path and not os.path.isfile(path):
             yield f"--{flag}: no such file: {path}"
     for name in (f"{prefix or 'client-'}cert-allowed-{part}" for part in ("cn", "hostname")):
-        if getattr(config, name.replace("-", "_")) and not ca_file:
+        if _value(config, name) and not ca_file:
             yield f"--{name}: needs --{prefix}trusted-ca-file, or any client could claim the name"
 
 

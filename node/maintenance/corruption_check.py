@@ -210,10 +210,8 @@ class CorruptionCheck(Feature):
         """Collect the peers' hashes, retrying unreachable peers for `retry_seconds` seconds."""
         own_id = self.consensus.member_id
         others = [each.ID for each in self._members.list() if own_id != each.ID]
-        results = await asyncio.gather(
-            *(self._request_hash(each, own, retry_seconds) for each in others)
-        )
-        replies = dict(zip(others, results, strict=True))
+        asked = (self._request_hash(each, own, retry_seconds) for each in others)
+        replies = dict(zip(others, await asyncio.gather(*asked), strict=True))
         hashes = {own_id: own.hash}
         for member, reply in replies.items():
             if reply is not None and reply.hash is not None:

@@ -66,7 +66,8 @@ class Snapshots:
         try:
             async with AsyncExitStack() as stack:
                 try:
-                    file = await stack.enter_async_context(self._temporary_file())
+                    file = tempfile.TemporaryFile(dir=self._directory(), suffix=".tmp")  # noqa: SIM115
+                    stack.push_async_callback(_in_thread, lambda: _free(file))
                     await self._prepare(file)
                 except (OSError, BackendFailed, CorruptionError) as error:
                     log.warning("failed to copy the database", extra={"error": str(error)})
@@ -89,14 +90,6 @@ class Snapshots:
     def _directory(self) -> str:
         """Return the parent of the generations, which outlives a defragmentation."""
         return os.path.dirname(os.path.dirname(self._backend.info().path))
-
-    @asynccontextmanager
-    async def _temporary_file(self) -> AsyncIterator[BinaryIO]:
-        file = tempfile.TemporaryFile(dir=self._directory(), suffix=".tmp")  # noqa: SIM115
-        try:
-            yield file
-        finally:
-            await _in_thread(lambda: _free(file))
 
     def _check_space(self) -> None:
         needed = self._backend.size().in_use + RESERVE_BYTES

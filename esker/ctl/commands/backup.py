@@ -107,11 +107,7 @@ def backup() -> None:
 )
 @until_interrupted
 def run(
-    url: str,
-    snapshot_interval: float,
-    retention: float,
-    listen_metrics: str,
-    listen_restore: str,
+    url: str, snapshot_interval: float, retention: float, listen_metrics: str, listen_restore: str
 ) -> None:
     """Ship all changes every second, and snapshots periodically: backup run <destination>.
 

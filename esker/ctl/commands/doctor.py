@@ -36,13 +36,7 @@ def doctor(seconds: float) -> None:
             "healthy": not problems,
             "headroom": [headroom._asdict() for headroom in member_headrooms],
             "problems": [
-                {
-                    "check": each.check.value,
-                    "severity": each.severity.name.lower(),
-                    "what": each.what,
-                    "solution": each.solution,
-                    "members": each.members,
-                }
+                each._asdict() | {"check": each.check.value, "severity": each.severity.name.lower()}
                 for each in problems
             ],
             "skipped": skipped,

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import click
 
+from esker.analyzer.findings import counted
 from esker.backup.moments import Moment
 from esker.client import PermissionDenied, op
 from esker.ctl.options import (
@@ -140,7 +141,7 @@ def undo(
         if write_format() == "json":
             emit(simple=[], json=partial(_json, plan, writer, revision, before), fields=[])
     if not dry_run and (skipped := len(plan.skipped) + len(writer.skipped)):
-        fail(f"skipped {_keys(skipped)}")
+        fail(f"skipped {counted(skipped, 'key')}")
 
 
 def _scope(args: Sequence[str], *, exact: bool, everything: bool) -> Scope:
@@ -176,7 +177,7 @@ def _write(writer: Writer, work: Sequence[Sequence[Change]], again: list[str], f
     except PermissionDenied as error:
         fail(f"{error}: undo needs to write these keys, and all keys that share their leases")
     finally:
-        _say(f"Put back {writer.done:,} of {_keys(total)}.")
+        _say(f"Put back {writer.done:,} of {counted(total, 'key')}.")
         for reason in Reason:
             keys = [key for key, why in writer.skipped.items() if why is reason]
             for line in _listed("skipped", keys, KEYS_SHOWN, f": {reason}"):
@@ -212,7 +213,7 @@ def _preview(
             yield from _listed("skip", keys, shown, f": {reason}")
             yield hint
     if held := sum(change.held for change in plan.changes):
-        yield f"This changes {_keys(held)} with a live lease, which a client may be using."
+        yield f"This changes {counted(held, 'key')} with a live lease, which a client may be using."
     if plan.changes:
         counts = Counter(change.action for change in plan.changes)
         summary = ", ".join(f"{counts[action]:,} to {action}" for action in reversed(Action))
@@ -233,10 +234,6 @@ def _listed(label: str, keys: Sequence[bytes], shown: int | None, note: str = ""
 def _name(key: bytes) -> str:
     """Format a key, escaping what a terminal would interpret."""
     return quoted(key)[1:-1]
-
-
-def _keys(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
 
 
 def _json(plan: Plan, writer: Writer, revision: int, before: int | None) -> dict[str, Any]:

@@ -57,7 +57,9 @@ class ClusterSource:
         self._snapshot = os.path.join(scratch, "snapshot")
         self._endpoints: dict[int, str] = {}
         self._quotas: dict[str, int] = {}
-        _check_login(client)
+        # Fail now, in the terminal, if every read would fail. The user need not be root.
+        with suppress(PermissionDenied):
+            client.get(b"\0", serializable=True)
         name = ", ".join(client.endpoints)
         self.about = About("esker" if _is_esker(client) else "etcd", name, _user(client))
         self.handlers: dict[rpcs.Rpc[Any, Any], Handler] = {
@@ -118,12 +120,6 @@ class ClusterSource:
             download(self._patient, f"{self._snapshot}.part")
             os.replace(f"{self._snapshot}.part", self._snapshot)
         return json_of(analyze(self._snapshot, prefix, progress, etcd_settings(self._client)))
-
-
-def _check_login(client: BlockingClient) -> None:
-    """Fail now, in the terminal, if every read would fail. The user need not be root."""
-    with suppress(PermissionDenied):
-        client.get(b"\0", serializable=True)
 
 
 def _is_esker(client: BlockingClient) -> bool:

@@ -43,7 +43,10 @@ def show_report(report: Mapping[str, Any]) -> None:
 
 
 def _report(report: Mapping[str, Any]) -> Iterator[str]:
-    yield from verdict_lines(report["verdict"])
+    verdict = report["verdict"]
+    yield f"{verdict['text']} {verdict['culprit']}".rstrip()
+    if verdict["detail"]:
+        yield verdict["detail"]
     yield ""
     if "growth" in report:
         yield from _growth(report["growth"])
@@ -88,12 +91,6 @@ def _report(report: Mapping[str, Any]) -> Iterator[str]:
     yield "Largest keys, with their history (size, revisions):"
     for key in report["top_keys"]:
         yield f"  {human_bytes(key['size']):>8} {key['revisions']:>9,}  {shortened(key['key'])}"
-
-
-def verdict_lines(verdict: Mapping[str, str]) -> Iterator[str]:
-    yield f"{verdict['text']} {verdict['culprit']}".rstrip()
-    if verdict["detail"]:
-        yield verdict["detail"]
 
 
 def finding_lines(finding: Mapping[str, Any]) -> Iterator[str]:
