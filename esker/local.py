@@ -74,8 +74,6 @@ class LocalError(Exception):
 
 
 class Child(MemberProcess):
-    """A supervised member."""
-
     def __init__(self, name: str, urls: Mapping[str, str], root: Path) -> None:
         super().__init__(
             name,
@@ -388,7 +386,6 @@ def _directory(data_dir: Path | None, demo: bool) -> Iterator[Path]:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run `esker local` and return its exit code."""
     try:
         code: object = command.main(list(arguments), prog_name="esker local", standalone_mode=False)
     except click.ClickException as error:

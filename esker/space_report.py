@@ -67,7 +67,6 @@ def etcd_settings(client: BlockingClient) -> Settings:
 
 @contextmanager
 def temporary_snapshot(client: BlockingClient, reporter: Reporter) -> Iterator[str]:
-    """Download a snapshot, and yield its path."""
     with tempfile.TemporaryDirectory(prefix="eskerctl-") as directory:
         path = os.path.join(directory, "snapshot")
         download(client, path, reporter)

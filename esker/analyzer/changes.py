@@ -33,7 +33,6 @@ class BadRow(Exception):
 
 
 def main_of(revision: bytes) -> int:
-    """Return the main part of an encoded revision."""
     return int.from_bytes(revision[:8], "big")
 
 

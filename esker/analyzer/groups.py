@@ -137,7 +137,6 @@ def combined(keys: Keys) -> KeyHistory:
 
 
 def objects_in(samples: Samples) -> Objects:
-    """Describe the sampled keys that hold Kubernetes objects."""
     found = (
         (key, facts_of(key, decode(value)))
         for key, values in samples.items()

@@ -56,7 +56,6 @@ class Prefix(msgspec.Struct):
 
 
 def summed(prefix: bytes, keys: Keys) -> Prefix:
-    """Return a childless node with the totals of these keys."""
     size = live = revisions = count = 0
     for _, history in keys:
         size += history.size

@@ -14,7 +14,6 @@ from esker.analyzer.wording import text_of
 
 
 def json_of(report: SpaceReport) -> dict[str, Any]:
-    """Convert the report to JSON-compatible values."""
     sums, facts = report.sums, report.facts
     return {
         "verdict": verdict_json(report.verdict),

@@ -138,7 +138,6 @@ class Rewrites:
         return [path for path in frequent if path not in parents]
 
     def returns(self, field: str) -> int:
-        """Return how often a field went back to an earlier value."""
         return sum(count for path, count in self._returns.items() if path_text(path) == field)
 
     def flapping(self) -> Flapping | None:

@@ -59,5 +59,4 @@ def collect(batches: Iterable[list[Change]], wanted: Mapping[bytes, int]) -> Sam
 
 
 def newest(values: list[bytes | None]) -> bytes | None:
-    """Return the value of the last put."""
     return next((value for value in reversed(values) if value is not None), None)

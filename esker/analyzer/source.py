@@ -284,6 +284,5 @@ def _open_member(data_dir: str) -> lmdb.Environment:
 
 
 def _current(backend: str) -> str:
-    """Return the name of the member's current generation directory."""
     with open(os.path.join(backend, "CURRENT")) as file:
         return file.read().strip()

@@ -194,7 +194,6 @@ class Catalog:
 
     @property
     def highest(self) -> int:
-        """The highest revision in the destination."""
         return max(each.extent.last for each in self.everything)
 
     @property

@@ -204,7 +204,6 @@ def store_snapshot(
     *,
     auth: Auth,
 ) -> File:
-    """Compress and upload the snapshot in `source`."""
     with tempfile.TemporaryFile() as compressed:
         source.seek(0)
         zstandard.ZstdCompressor().copy_stream(source, compressed)

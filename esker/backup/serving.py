@@ -45,7 +45,6 @@ class SnapshotServer:
             self._context()
 
     def run(self, listener: socket.socket) -> None:
-        """Serve on `listener` forever."""
         asyncio.run(self._serve(listener))
 
     async def _serve(self, listener: socket.socket) -> None:

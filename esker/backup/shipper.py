@@ -261,7 +261,6 @@ class Shipper:
         source: Source,
         header: ResponseHeader,
     ) -> NoReturn:
-        """Run one round after another."""
         auth, deadline = AuthReader(member), time.monotonic()
         # The first round may bring a whole outage's changes.
         if self._confirm_auth(member, chain, auth) == Auth() and chain.current_at:

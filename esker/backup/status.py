@@ -119,7 +119,6 @@ class Status:
             log.info("%s works again", part)
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the metrics, as a Prometheus collector."""
         now, snapshot = time.time(), self.snapshot
         yield GaugeMetricFamily(
             "esker_backup_age_seconds",

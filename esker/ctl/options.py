@@ -238,7 +238,6 @@ def _given_format() -> str:
 
 
 def write_format() -> str:
-    """Return the selected output format."""
     chosen = _given_format()
     if chosen not in FORMATS:
         fail("unsupported output format", BAD_FEATURE)
@@ -264,7 +263,6 @@ def parse_endpoints(text: str) -> tuple[str, ...]:
 
 
 def _discovered() -> tuple[str, ...]:
-    """Return the endpoints from DNS SRV discovery, if a domain was given."""
     domain: str = setting("discovery_srv", "")
     if not domain:
         return ()

@@ -172,7 +172,6 @@ def pair_fields(pair: KeyValue, prefix: str = "") -> Iterator[Field]:
 
 
 def render_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
-    """Render a table with centered titles and right-aligned cells."""
     cells = [[_cell(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(header, *cells, strict=True)]
     rules = ["─" * (width + 2) for width in widths]

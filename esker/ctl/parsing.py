@@ -19,8 +19,6 @@ _WHOLE_SUMMARY = 1000
 
 
 class Command(click.Command):
-    """A command that also takes the global flags."""
-
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         own = {param.name for param in self.params}

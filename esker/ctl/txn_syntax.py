@@ -80,7 +80,6 @@ def parse_compare(line: str) -> Compare:
 
 
 def split_arguments(line: str) -> list[str]:
-    """Split a request into its words, and remove their quotes."""
     return [_argument(match) for match in _ARGUMENT.finditer(line)]
 
 

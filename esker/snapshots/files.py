@@ -138,7 +138,6 @@ def check_digest(path: str, *, required: bool) -> None:
 
 
 def _read_contents(path: str) -> Contents:
-    """Read and summarize all tables of an esker snapshot."""
     crc, keys = 0, _Keys(_esker_key)
     try:
         with read_file(path) as file:

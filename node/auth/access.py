@@ -56,7 +56,6 @@ class AccessControl(Feature):
 
     @property
     def revision(self) -> int:
-        """The auth revision."""
         return self.store.revision
 
     def sweep(self) -> None:

@@ -151,7 +151,6 @@ def canonical(name: str, known: Mapping[str, object]) -> str:
 
 
 def is_boolean(name: str, known: Mapping[str, Callable[[str], object]]) -> bool:
-    """Whether a flag may appear without a value."""
     name = canonical(name, known)
     unused = UNUSED.get(name)
     return name == "debug" or known.get(name) is values.boolean or bool(unused and unused.boolean)

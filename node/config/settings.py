@@ -355,7 +355,6 @@ class NodeConfig:
 
     @property
     def client_urls(self) -> tuple[str, ...]:
-        """All URLs that serve clients."""
         return self.listen_client_urls + self.listen_client_http_urls
 
     @property

@@ -16,7 +16,6 @@ SMALL_QUOTA_BYTES = 1 << 20
 
 
 def find_errors(config: NodeConfig) -> Iterator[str]:
-    """Yield a message for each invalid setting or combination."""
     yield from _timing_errors(config)
     yield from _auth_token_errors(config)
     yield from _address_errors(config)
@@ -133,7 +132,6 @@ def _certificate_errors(config: NodeConfig, prefix: str) -> Iterator[str]:
 
 
 def _tls_choice_errors(config: NodeConfig) -> Iterator[str]:
-    """Check the TLS versions, cipher suites and peer name restrictions."""
     if config.peer_cert_allowed_cn and config.peer_cert_allowed_hostname:
         yield "--peer-cert-allowed-cn and --peer-cert-allowed-hostname are mutually exclusive"
     if config.tls_max_version and config.tls_min_version > config.tls_max_version:

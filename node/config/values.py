@@ -184,7 +184,6 @@ def duplicates(items: Collection[str]) -> list[str]:
 
 
 def read_rotation(text: str) -> Rotation:
-    """Parse `--log-rotation-config-json`."""
     try:
         found = json.loads(text)
     except ValueError as error:

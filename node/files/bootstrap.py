@@ -98,8 +98,6 @@ class MemberIdentity(NamedTuple):
 
 
 class Opened(NamedTuple):
-    """An open data directory."""
-
     identity: MemberIdentity
     wal: Wal
     wal_state: WalState

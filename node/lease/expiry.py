@@ -206,7 +206,6 @@ class LeaseClock(Feature):
         return self._time.pauses != self._proved_pauses
 
     async def run(self) -> None:
-        """Call `beat` regularly until the task is cancelled."""
         while True:
             await asyncio.sleep(_BEAT_SECONDS)
             self.beat()

@@ -116,7 +116,6 @@ class CorruptionCheck(Feature):
         self.peer_rpc.register(PeerMethod.HASH_KV, HashRequest, self._handle_hash)
 
     async def run(self) -> None:
-        """Run the configured periodic checks until cancelled."""
         config = self.config
         async with asyncio.TaskGroup() as tasks:
             if config.corrupt_check_time:

@@ -45,7 +45,6 @@ class MaintenanceOperations:
         self._snapshots = Snapshots(backend)
 
     def size(self) -> BackendSize:
-        """Return the size of the database file, and how much of it is in use."""
         return self._backend.size()
 
     def open_snapshot(self) -> AbstractAsyncContextManager[BinaryIO]:

@@ -95,7 +95,6 @@ class RevisionTimes:
         self._loaded = True
 
     async def run(self) -> None:
-        """Load the file, then sample and save until canceled."""
         await self.load()
         while True:
             # Writes before the first sample will never have a time, so take that one early.

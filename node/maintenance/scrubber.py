@@ -37,7 +37,6 @@ class Scrubber(Feature):
         self.passes = 0
 
     async def run(self) -> None:
-        """Run until cancelled."""
         now = asyncio.get_running_loop().time
         pause = min(self._seconds / _PAUSES_MIN, _PAUSE_SECONDS_MAX)
         while self._seconds:

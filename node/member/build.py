@@ -220,7 +220,6 @@ class Builder:
         )
 
     async def _restore(self, opened: Opened) -> Replica:
-        """Load the state from the database, yielding to other tasks."""
         backend, hit = opened.backend, self._seams.hit
         store = Store(backend, hit=hit)
         for _ in store.restore():

@@ -180,7 +180,6 @@ def _grpc_rules(config: NodeConfig, calls: Calls, codec: ProtobufCodec) -> GrpcR
 def _variables(
     consensus: Consensus, replica: Replica, connections: Connections
 ) -> Mapping[str, object]:
-    """The values that /debug/vars shows."""
     store, members = replica.store, replica.applier.members
     repairs = {
         member.peerURLs[0]: {"count": count, "active": is_under_repair(members, member)}

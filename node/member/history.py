@@ -74,8 +74,6 @@ def _buckets(histogram: Histogram) -> Buckets:
 
 
 class History:
-    """The ring buffers."""
-
     def __init__(self) -> None:
         self._readings: deque[Reading] = deque(maxlen=1 + max(n for n, _ in RINGS.values()))
         self._steps = 0

@@ -37,12 +37,10 @@ class Shutdown:
         self.is_requested = False
 
     def stop(self) -> None:
-        """Request a graceful shutdown."""
         self.is_requested = True
         self.begun.set()
 
     def fail(self, error: BaseException) -> None:
-        """Shut down because of a fatal error."""
         if self.error is None:
             self.error = error
             fields = {"error": logs.reason(error)}

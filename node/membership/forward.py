@@ -34,8 +34,6 @@ class MemberForwarder:
             raise errors.MemberUnreachable(f"member {member:x} is unreachable: {error}") from error
 
     def register(self, kind: PeerMethod, handler: Callable[[], Awaitable[Any]]) -> None:
-        """Register `handler` for this RPC."""
-
         async def serve(_request: EmptyMessage) -> Any:
             try:
                 return await handler()

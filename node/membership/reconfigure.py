@@ -235,7 +235,6 @@ class MemberChanges(Feature):
             raise errors.RequestTimedOut
 
     async def _handle_change(self, request: ChangeRequest) -> ChangeReply:
-        """Handle a change forwarded by a peer."""
         try:
             if not self.consensus.is_leader:
                 raise errors.NotLeader
@@ -340,7 +339,6 @@ class MemberChanges(Feature):
 
 
 def conf_change_of(change: MemberChange) -> ConfChange:
-    """Return the Raft configuration change for a membership change."""
     member = change.member
     if change.kind == ChangeKind.REMOVE:
         kind = ConfChangeType.REMOVE

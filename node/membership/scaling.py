@@ -55,7 +55,6 @@ class Scaling(Feature):
         self._warnings = ThrottledWarnings(log, self._now)
 
     async def run(self) -> None:
-        """Follow the spec until canceled."""
         known = None
         while True:
             await self.source.poll()

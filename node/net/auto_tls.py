@@ -100,7 +100,6 @@ def _generate(
 
 
 def _host(host: str) -> Any:
-    """Return the subjectAltName entry for a host."""
     from cryptography import x509
 
     try:

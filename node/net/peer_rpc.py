@@ -32,8 +32,6 @@ class PeerMethod(IntEnum):
 
 
 class PeerRpc:
-    """The client and the server for peer RPCs."""
-
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._handlers: dict[int, tuple[Any, Callable[[Any], Awaitable[Any]]]] = {}

@@ -225,7 +225,6 @@ def common_name(certificate: Certificate) -> str:
 
 
 def is_valid_for(certificate: Certificate, hosts: Sequence[str]) -> bool:
-    """Return whether the certificate names one of these hosts."""
     names = certificate.get("subjectAltName", ())
     return any(_matches(kind, pattern, host) for kind, pattern in names for host in hosts)
 

@@ -142,7 +142,6 @@ class TlsListener:
             await asyncio.sleep(0)
 
     def _make_room(self) -> None:
-        """Drop the oldest handshake if another one would not fit."""
         if (self.pending >= PENDING_SPARE and self.full()) or self.pending >= PENDING_MAX:
             oldest = next(iter(self._pending))
             del self._pending[oldest]

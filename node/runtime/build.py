@@ -4,6 +4,5 @@ from types import FunctionType
 
 
 def build_name() -> str:
-    """Return "compiled" or "interpreted"."""
     function: object = build_name
     return "interpreted" if isinstance(function, FunctionType) else "compiled"

@@ -17,8 +17,6 @@ _REASON_MAX = 500
 
 
 class Exit(NamedTuple):
-    """How a child ended."""
-
     status: int
     stdout: bytes
     stderr: str

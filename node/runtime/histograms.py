@@ -27,7 +27,6 @@ def _histogram(name: str, description: str, start: float, count: int, *labels: s
 
 
 def call_seconds() -> Histogram:
-    """Return a latency histogram for one RPC method."""
     buckets = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
     return Histogram("grpc_server_handling_seconds", "RPC latency.", registry=None, buckets=buckets)
 

@@ -56,7 +56,6 @@ class SpaceAlarm(Feature):
         self.admission.full_observers.append(self._raise)
 
     async def run(self) -> None:
-        """Clear alarms whose cause has ended, until the task is cancelled."""
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             await self.check()

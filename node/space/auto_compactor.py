@@ -158,7 +158,6 @@ class AutoCompactor(Feature):
             replica.applier.compaction_observers.append(self._compaction_applied)
 
     async def run(self) -> None:
-        """Compact whenever the policy asks for it, until the task is cancelled."""
         policy = self._policy
         while policy is not None:
             await asyncio.sleep(policy.wait_ms / 1e3)

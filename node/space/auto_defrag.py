@@ -47,13 +47,11 @@ class AutoDefrag(Feature):
         self._applied = 0
 
     async def run(self) -> None:
-        """Check the space regularly, until the task is cancelled."""
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             await self.check()
 
     async def check(self) -> None:
-        """Defragment if worthwhile."""
         applied, self._applied = self._applied, self._consensus.applied_index
         self._quiet = self._quiet + 1 if self._applied - applied < QUIET_ENTRIES else 0
         if self._enabled and self._quiet >= QUIET_CHECKS and self._is_sparse():

@@ -75,7 +75,6 @@ class SpaceDiagnosis(Feature):
         return facts | self._found if is_current else facts
 
     async def run(self) -> None:
-        """Explain each alarm, until the task is cancelled."""
         now = asyncio.get_running_loop().time
         while True:
             await asyncio.sleep(CHECK_SECONDS)

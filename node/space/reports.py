@@ -122,7 +122,6 @@ class SpaceReports(Feature):
         return self._store().finished_compact_rev, self._backend.info().generation
 
     async def run(self) -> None:
-        """Run the analyses, until the task is cancelled."""
         while True:
             prefix, analysis = await self._queue.get()
             analysis.cleanups = self._cleanups()

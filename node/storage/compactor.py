@@ -78,7 +78,6 @@ class Compactor(Feature):
         return all(item is None or item.job is None for item in (self._running, *self._queue))
 
     def submit(self, job: Any) -> None:
-        """Queue the job of a compaction that was just applied."""
         self._queue.append(_Item(job, None))
         self._wake.set()
 
@@ -96,7 +95,6 @@ class Compactor(Feature):
                 item.done()
 
     async def run(self) -> None:
-        """Run the queued jobs until the task is cancelled."""
         while True:
             while not self._queue:
                 self._wake.clear()

@@ -73,7 +73,6 @@ def load_of(calls: float, written: float, read: float, _errors: float = 0) -> fl
 
 
 def combined(reports: Sequence[Report], members: list[MemberState]) -> Report:
-    """Add up the reports of one or more members."""
     (total,) = summed(each.total for each in reports)
     clients, prefixes, writers = (
         summed(row for each in reports for row in getattr(each, table))

@@ -279,7 +279,6 @@ def revoke_permission(args: Sequence[str], prefix: bool, from_key: bool) -> None
 
 
 def _parse_range(keys: Sequence[str], prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Return the `key` and `range_end` that the arguments describe."""
     if prefix and from_key:
         fail("--from-key and --prefix flags are mutually exclusive", BAD_ARGUMENTS)
     if len(keys) > 1 and (prefix or from_key):

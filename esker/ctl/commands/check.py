@@ -70,7 +70,6 @@ def _require_empty_prefix(client: BlockingClient, prefix: bytes) -> None:
 
 
 def _puts(prefix: bytes) -> Iterator[PutRequest]:
-    """Yield an endless sequence of requests, each with a new key."""
     value = os.urandom(VALUE_BYTES)
     while True:
         yield PutRequest(prefix + os.urandom(KEY_BYTES), value)
@@ -140,7 +139,6 @@ def _report_results(measured: Measured, amount: int) -> bool:
 
 
 def _clean_up(client: BlockingClient, prefix: bytes, compact: bool, defrag: bool) -> None:
-    """Delete the test keys, then optionally compact and defragment."""
     untimed = client.with_options(timeout=None)
     revision = untimed.delete(prefix, prefix=True).revision
     if compact:
@@ -188,7 +186,6 @@ def datascale(load: str, prefix: str, auto_compact: bool, auto_defrag: bool) -> 
 
 
 def _resident_bytes(client: BlockingClient) -> float:
-    """Return the resident set size of the first endpoint."""
     found = None
     with suppress(Error):
         found = _RESIDENT.search(read_page(client.settings, client.endpoints[0], "/metrics"))

@@ -61,7 +61,6 @@ TARGETS = {
 
 
 def _range(command: str, args: Sequence[str], prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    """Build `key` and `range_end` from the arguments of get or del."""
     if prefix and from_key:
         message = "`--prefix` and `--from-key` cannot be set at the same time, choose one"
         fail(message, BAD_ARGUMENTS)
@@ -172,7 +171,6 @@ def _show_parts(parts: Iterable[RangeResponse], *, count_only: bool, values_only
 def get_request(
     *, args: Sequence[str], consistency: str, order: str, sort_by: str, **flags: Any
 ) -> RangeRequest:
-    """Build a range request from the arguments and flags of `get`."""
     if flags["keys_only"] and flags["count_only"]:
         message = "`--keys-only` and `--count-only` cannot be set at the same time, choose one"
         fail(message, BAD_ARGUMENTS)

@@ -111,7 +111,6 @@ def _run(command: Sequence[str], held: BlockingLock) -> None:
 
 
 def _show_and_wait(client: BlockingClient, held: BlockingLock) -> None:
-    """Print the lock or leader key as `get` would, and wait until it is lost."""
     show(client.call(rpcs.RANGE, op.get(held.key)))
     held.wait()
 

@@ -152,7 +152,6 @@ _OUTPUT = threading.Lock()
 
 
 def show(response: WatchResponse) -> None:
-    """Print one response in the selected format."""
     if not response.events and not response.canceled:
         click.echo(f"progress notify: {response.revision}")
     emit(

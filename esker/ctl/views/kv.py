@@ -14,7 +14,6 @@ KvResponse = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 
 
 def show(response: KvResponse, *, values_only: bool = False) -> None:
-    """Print a response in the selected format."""
     emit(
         simple=lines(response, values_only=values_only),
         json=lambda: _as_etcdctl(response),

@@ -44,7 +44,6 @@ class ConversionError(Exception):
 
 
 def is_etcd_file(path: str) -> bool:
-    """Whether `path` is an etcd database or snapshot."""
     with open(path, "rb") as file:
         return is_bbolt(file.read(HEAD_BYTES))
 
