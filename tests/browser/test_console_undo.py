@@ -66,7 +66,7 @@ def test_a_prefix(new_cluster: NewCluster, page: Page) -> None:
     revision = fill_and_delete(member, 1001)
     page.open(member, f"data//app/?rev={revision}")
     page.click("Undo this prefix to here")
-    page.shows(f"up to 1,000 keys. Run: eskerctl undo /app/ --to {revision}", "dialog")
+    page.shows(f"up to 1,000 keys or 16 MiB. Run: eskerctl undo /app/ --to {revision}", "dialog")
     page.click("OK")
     member.client.compact(revision + 1)
     page.click("Undo this prefix to here")

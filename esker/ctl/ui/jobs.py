@@ -24,7 +24,8 @@ from esker.undo.plan import Action, LeaseOptions, Reason, make_plan
 from esker.undo.writer import Writer, batches
 from esker.units import human_bytes
 
-KEYS_MAX = 1000
+KEYS_MAX, BYTES_MAX = 1000, 16 << 20
+"""A job runs on the member's machine, outside its memory budget."""
 _KEYS_SHOWN = 5
 _TXN_OPS = 128
 
@@ -80,9 +81,12 @@ def _undo(client: BlockingClient, request: JobRequest) -> dict[str, Any]:
 
 def _pairs(client: BlockingClient, request: JobRequest, revision: int) -> Iterator[KeyValue]:
     pairs = client.range(request.key, request.range_end or request.key + b"\0", revision=revision)
+    size = 0
     for number, pair in enumerate(pairs):
-        if number == KEYS_MAX:
-            raise Error(f"the console compares up to {KEYS_MAX:,} keys", OUT_OF_RANGE)
+        size += len(pair.key) + len(pair.value)
+        if number == KEYS_MAX or size > BYTES_MAX:
+            limit = f"{KEYS_MAX:,} keys or {BYTES_MAX >> 20} MiB"
+            raise Error(f"the console compares up to {limit}", OUT_OF_RANGE)
         yield pair
 
 

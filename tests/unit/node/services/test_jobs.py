@@ -39,6 +39,11 @@ async def test_a_job_has_the_callers_permissions() -> None:
         assert b'"done":1' in await run("both", previewed=revision + 1)
         assert member.parts.replica.store.current_rev == revision + 2
 
+        for number in range(17):
+            await member.change(m.PutRequest(b"kc%d" % number, bytes(1 << 20)))
+        with pytest.raises(RequestFailed, match="up to 1,000 keys or 16 MiB"):
+            await run("both", range_end=b"kd")
+
 
 async def test_jobs_are_limited_and_a_crash_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "COMMAND", ("false",))
