@@ -161,7 +161,7 @@ def test_an_interrupted_conversion_leaves_nothing(
         (converter,) = children(pid)
         status = Path(f"/proc/{converter}/status")
         wait_until("it is frozen", lambda: "T (stopped)" in status.read_text())
-        assert len(unnamed_files(converter, member.data_dir)) == 2
+        assert len(unnamed_files(converter, member.data_dir)) == 1
         if ending == "disconnect":
             save.kill()
         elif ending == "stop":
