@@ -104,13 +104,15 @@ class Recovery:
         client = self._client.with_options(retry_timeout=0)
         for member in self._members:
             with suppress(Unavailable, OutcomeUnknown):
-                yield _state(member.name, client.call(rpcs.MEMBER_STATUS, MemberRequest(member.ID)))
+                # The response's header is that of the member that relays it.
+                status = client.call(rpcs.MEMBER_STATUS, MemberRequest(member.ID))
+                yield _state(member.ID, member.name, status)
 
     def _states(self) -> list[MemberState]:
         if self._relayed:
             return list(self._relayed_states())
         try:
-            states = [_state(*locate(self._client, member)) for member in self._members]
+            states = [_state(each.ID, *locate(self._client, each)) for each in self._members]
         except Error as error:
             problem = "a member is unreachable, and defragmentation needs all of them"
             raise NotReady(f"{problem}: {error}") from error
@@ -158,11 +160,11 @@ class Recovery:
         self._untimed.delete(PROBE_KEY)
 
 
-def _state(endpoint: str, status: StatusResponse) -> MemberState:
+def _state(member: int, endpoint: str, status: StatusResponse) -> MemberState:
     return MemberState(
-        status.header.member_id,
+        member,
         endpoint,
-        status.header.member_id == status.leader,
+        member == status.leader,
         status.isLearner,
         status.revision,
         status.raftAppliedIndex or status.raftIndex,

@@ -38,7 +38,7 @@ _ARGUMENTS = frozenset(
     (
         *("action", "alarm", "ID", "isLearner", "key", "max_bytes", "max_keys", "memberID", "name"),
         *("peerURLs", "perm", "permType", "physical", "prefix", "quota", "range_end", "revision"),
-        *("role", "targetID", "user", "version"),
+        *("job", "member", "previewed", "role", "targetID", "user", "version"),
     )
 )
 """The fields of administrative requests that may be logged."""

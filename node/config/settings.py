@@ -337,7 +337,8 @@ class NodeConfig:
     log_rotation_config_json: Rotation = _log(  # noqa: RUF009 - Rotation is immutable
         values.read_rotation,
         Rotation(),
-        "maximum file size in megabytes, backup age in days and number of backups (0: keep all)",
+        "maximum file size in megabytes, backup age in days and number of backups (0: keep all),"
+        " and whether backups are named in local time and gzipped",
     )
     listen_metrics_urls: tuple[str, ...] = _log(
         values.client_urls, (), "additional URLs that serve only /metrics and the health endpoints"

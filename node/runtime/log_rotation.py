@@ -1,27 +1,33 @@
-"""Sets up the standard library's RotatingFileHandler with the options of `Rotation`.
+"""Rotates a log file by size, and names backups as etcd does: `esker-2026-01-31T12-00-00.123.log`.
 
-Backups are named as etcd names them, such as `esker-2026-01-31T12-00-00.123.log`.
+The standard library's RotatingFileHandler would delete `esker.log.1`, which may be logrotate's, and
+would keep writing to a file that logrotate has renamed.
 """
 
 from __future__ import annotations
 
 import gzip
+import logging
 import shutil
 import threading
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
-from logging.handlers import RotatingFileHandler
+from logging.handlers import WatchedFileHandler
 from pathlib import Path
 
 
 def rotating_handler(
     path: Path, *, maxsize: int, maxage: int, maxbackups: int, localtime: bool, compress: bool
-) -> RotatingFileHandler:
-    def rotate(_source: str, _numbered: str) -> None:
-        moment = datetime.now(None if localtime else UTC).strftime("%Y-%m-%dT%H-%M-%S.%f")[:-3]
-        backup = path.rename(path.with_stem(f"{path.stem}-{moment}"))
-        # Compressing a large file takes seconds, so keep it off the event loop.
-        threading.Thread(target=compress_and_prune, args=(backup,)).start()
+) -> WatchedFileHandler:
+    def rotate_if_full() -> None:
+        """Rename the file. The handler notices that, and opens a new one."""
+        with suppress(OSError):  # The record is written all the same.
+            if path.stat().st_size >= (maxsize or 100) << 20:
+                moment = f"{datetime.now(None if localtime else UTC):%Y-%m-%dT%H-%M-%S.%f}"[:-3]
+                backup = path.rename(path.with_stem(f"{path.stem}-{moment}"))
+                # Compressing a large file takes seconds, so keep it off the event loop.
+                threading.Thread(target=compress_and_prune, args=(backup,)).start()
 
     def compress_and_prune(backup: Path) -> None:
         if compress:
@@ -34,6 +40,9 @@ def rotating_handler(
             if 0 < maxbackups <= number or 0 < maxage < days:
                 each.unlink()
 
-    handler = RotatingFileHandler(path, "a", (maxsize or 100) << 20, 1, "utf-8")
-    handler.rotator = rotate
-    return handler
+    class Handler(WatchedFileHandler):
+        def emit(self, record: logging.LogRecord) -> None:
+            rotate_if_full()
+            super().emit(record)
+
+    return Handler(path, encoding="utf-8")

@@ -47,7 +47,10 @@ class JobService:
                         command = (*COMMAND, f"unix://{folder}/s")
                         ended = await run_child(command, stdin=msgspec.msgpack.encode(request))
         except OSError as error:
-            raise RequestFailed(INTERNAL, f"esker: cannot start the job: {error}") from error
+            advice = "the member needs a TMPDIR that is writable and has a short path"
+            raise RequestFailed(
+                INTERNAL, f"esker: cannot start the job: {error}; {advice}"
+            ) from error
         if ended.status - 100 in HTTP_STATUS:
             raise RequestFailed(ended.status - 100, ended.stdout.decode())
         if ended.status:

@@ -1,9 +1,10 @@
 """Measures every feature through every interface, beside etcd 3.7 or aetcd, sorted by the gap.
 
-    ETCD_BIN=DIRECTORY python -m tests.bench [PATTERN] [--rounds N] [--usual] [--alone]
+    ETCD_BIN=DIRECTORY python -m tests.bench [PATTERN] [OPTIONS]
 
-PATTERN is a regular expression that selects rows by name. DIRECTORY has `etcd`, `etcdctl`,
-`etcdutl`, and `benchmark` from etcd's `tools` folder. The client's rows need aetcd.
+PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
+DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder. The client's
+rows need `pip install aetcd`.
 
 Every run gets a new cluster on loopback, and the two sides take turns. A figure is the median of
 its rounds. The ratio is the rival's figure divided by esker's, so above 1, esker is better.
@@ -57,10 +58,12 @@ def shown(value: float) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        "python -m tests.bench",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("pattern", nargs="?", default="")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=3, help="runs of each side (3)")
     parser.add_argument("--usual", action="store_true", help="only the first size of each row")
     parser.add_argument("--size", type=int, help="this size instead")
     parser.add_argument("--alone", action="store_true", help="measure only esker")

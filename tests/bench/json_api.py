@@ -17,7 +17,7 @@ import uvloop
 
 from tests.bench.rig import PREFIX, Rig, cpu_seconds, key, row
 from tests.cluster.client import b64, prefix_end
-from tests.cluster.harness import Cluster
+from tests.cluster.harness import Cluster, wait_until
 
 KEYS = 10_000
 SECONDS = 3.0
@@ -89,8 +89,10 @@ def _write_until_killed(port: int) -> None:
 def under_load(cluster: Cluster) -> Iterator[None]:
     """Write through the leader as fast as 16 connections can."""
     process = get_context("spawn").Process(target=_write_until_killed, args=[cluster[0].port])
+    before = cluster[0].client.revision()
     process.start()
     try:
+        wait_until("the load has begun", lambda: cluster[0].client.revision() > before)
         yield
         assert process.is_alive()
     finally:

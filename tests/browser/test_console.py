@@ -150,6 +150,7 @@ def test_a_full_database_is_recovered(new_cluster: NewCluster, page: Page) -> No
     page.shows("report 1 1.0 MB", ".largest")
     page.hides("Make it writable", ".causes")
     assert client.put(b"report", b"done") > 0
+    assert [int(member.client.status()["dbSize"]) < 4 << 20 for member in cluster] == [True] * 3
 
 
 def test_a_prefix_is_limited(new_cluster: NewCluster, page: Page) -> None:

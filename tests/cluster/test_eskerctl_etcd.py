@@ -33,6 +33,7 @@ def use_the_tools(etcd: Member, *flags: str) -> str:
     assert ok("space", *flags, at=at)
     assert ok("space", "recover", "--yes", *flags, at=at)
     assert "only esker supports this" in run("quota", *flags, at=at).err
+    ok("defrag", *flags, at=at)  # A late commit of the writes above would look like fast growth.
     report = doctor(at, *flags)
     assert "unreachable" not in report
     return report

@@ -99,10 +99,21 @@ def test_rotation_compresses_and_prunes_backups(tmp_path: Path, root: logging.Lo
     configure(level="info", outputs=[str(file)], node="n1", rotation=rotation)
     unrelated = set(threading.enumerate())
     for name in ("one", "two", "three", "four"):
-        logging.getLogger("esker.test").info(name + "." * 600_000)
+        logging.getLogger("esker.test").info(name + "." * 1_100_000)
         for thread in set(threading.enumerate()) - unrelated:
             thread.join()
     kept = sorted(tmp_path.glob("esker-*.log.gz"))
     texts = [gzip.decompress(path.read_bytes()) for path in kept]
     assert [text.count(b"two") for text in texts] == [1, 0]
     assert "four" in file.read_text()
+
+
+def test_rotation_works_beside_logrotate(tmp_path: Path, root: logging.Logger) -> None:
+    file, theirs = tmp_path / "esker.log", tmp_path / "esker.log.1"
+    configure(level="info", outputs=[str(file)], node="n1", rotation=Rotation(maxsize=1))
+    logging.getLogger("esker.test").info("first")
+    file.rename(theirs)
+    for _ in range(3):
+        logging.getLogger("esker.test").info("." * 600_000)
+    assert theirs.read_text().count("\n") == 1
+    assert len(list(tmp_path.glob("esker-*.log"))) == 1
