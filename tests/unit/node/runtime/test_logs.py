@@ -113,7 +113,10 @@ def test_rotation_works_beside_logrotate(tmp_path: Path, root: logging.Logger) -
     configure(level="info", outputs=[str(file)], node="n1", rotation=Rotation(maxsize=1))
     logging.getLogger("esker.test").info("first")
     file.rename(theirs)
+    unrelated = set(threading.enumerate())
     for _ in range(3):
         logging.getLogger("esker.test").info("." * 600_000)
+    for thread in set(threading.enumerate()) - unrelated:
+        thread.join()
     assert theirs.read_text().count("\n") == 1
     assert len(list(tmp_path.glob("esker-*.log"))) == 1
