@@ -201,9 +201,7 @@ def _header(ids: bytes, revision: int, term: int) -> bytes:
 
 
 def _append_header(out: BytesWriter, ids: bytes, revision: int, term: int) -> None:
-    """Begin a response with `header`. The library takes ten times as long, and every write has a
-    new revision.
-    """
+    """Begin a response with `header`. A cache would not help: every write has a new revision."""
     append_field(out, 0x0A, 0)  # The size takes one byte, and is known below.
     out.write(ids)
     append_number(out, 0x18, revision)

@@ -22,7 +22,7 @@ def rotating_handler(
 ) -> WatchedFileHandler:
     def rotate_if_full() -> None:
         """Rename the file. The handler notices that, and opens a new one."""
-        with suppress(OSError):  # The record is written all the same.
+        with suppress(FileNotFoundError):  # Somebody else has renamed it.
             if path.stat().st_size >= (maxsize or 100) << 20:
                 moment = f"{datetime.now(None if localtime else UTC):%Y-%m-%dT%H-%M-%S.%f}"[:-3]
                 backup = path.rename(path.with_stem(f"{path.stem}-{moment}"))
@@ -42,7 +42,10 @@ def rotating_handler(
 
     class Handler(WatchedFileHandler):
         def emit(self, record: logging.LogRecord) -> None:
-            rotate_if_full()
+            try:
+                rotate_if_full()
+            except OSError:
+                self.handleError(record)
             super().emit(record)
 
     return Handler(path, encoding="utf-8")

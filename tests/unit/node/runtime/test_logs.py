@@ -120,3 +120,17 @@ def test_rotation_works_beside_logrotate(tmp_path: Path, root: logging.Logger) -
         thread.join()
     assert theirs.read_text().count("\n") == 1
     assert len(list(tmp_path.glob("esker-*.log"))) == 1
+
+
+def test_a_failed_rotation_is_reported(tmp_path, root, monkeypatch, capsys) -> None:
+    def deny(*_):
+        raise PermissionError("cannot rename")
+
+    file = tmp_path / "esker.log"
+    configure(level="info", outputs=[str(file)], node="n1", rotation=Rotation(maxsize=1))
+    monkeypatch.setattr(Path, "rename", deny)
+    monkeypatch.setattr(logging, "raiseExceptions", True)
+    for text in ("." * 1_100_000, "later"):
+        logging.getLogger("esker.test").info(text)
+    assert "cannot rename" in capsys.readouterr().err
+    assert "later" in file.read_text()
