@@ -91,9 +91,10 @@ site: $(READY) ## build the documentation in build/site and check its links
 	$(INSTALL) '.[docs]'
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-dist: $(READY) ## build the wheel and the sdist in build/dist, and check their metadata
+dist: $(READY) ## build and check the wheels and sdists of esker and esker-client in build/dist
 	rm -rf build/dist
 	ESKER_COMPILE=1 $(BIN)/python -m build --outdir build/dist
+	$(BIN)/python -m build --outdir build/dist esker-client
 	$(BIN)/twine check --strict build/dist/*
 
 eskerctl: $(READY) ## build build/eskerctl, a single executable that needs no Python

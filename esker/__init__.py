@@ -16,7 +16,12 @@ installed esker claims only one top-level package name.
 """
 
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING
+
+from esker.distributions import check_installation
+
+check_installation(Path(__file__).parent)
 
 __all__ = ["connect", "connect_blocking"]
 

@@ -47,6 +47,8 @@ jobs:
         with:
           persist-credentials: false
       - run: pipx run 'cibuildwheel>=3.2,<4' --output-dir build/wheels
+      - if: matrix.runner == 'ubuntu-24.04' # One wheel fits every platform.
+        run: pipx run build --outdir build/wheels esker-client
       - uses: actions/upload-artifact@v4
         with:
           name: wheels-${{ matrix.runner }}

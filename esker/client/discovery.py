@@ -36,8 +36,11 @@ def discover(domain: str, suffix: str, resolver: Resolver | None = None) -> list
 def _lookup(name: str, resolver: Resolver | None) -> list[str]:
     """Return `host:port` for each SRV record of `name`, in order of priority."""
     # Imported here, because it takes longer to load than the rest of the client.
-    import dns.exception
-    import dns.resolver
+    try:
+        import dns.exception
+        import dns.resolver
+    except ImportError as error:
+        raise ImportError("DNS discovery needs `pip install 'esker-client[dns]'`") from error
 
     try:
         records = (resolver or dns.resolver.get_default_resolver()).resolve(name, "SRV")

@@ -10,16 +10,18 @@ import asyncio
 import ipaddress
 import logging
 import os
+import re
 import ssl
 from collections.abc import Mapping, Sequence
 from itertools import chain
+from pathlib import Path
 from typing import Any
 
 from esker.node.config.ciphers import OPENSSL_NAMES
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls_alert import ListenerContext
 from esker.node.net.tls_expiry import read_expiry
-from esker.node.net.tls_trust import configure_trust, presented_serials, read_revoked_serials
+from esker.node.net.tls_trust import configure_trust, presented_serials
 
 log = logging.getLogger("esker.tls")
 
@@ -28,6 +30,7 @@ _VERSIONS = {
     "TLS1.2": ssl.TLSVersion.TLSv1_2,
     "TLS1.3": ssl.TLSVersion.TLSv1_3,
 }
+_PEM_CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 Certificate = Mapping[str, Any]
 """A verified certificate as returned by `SSLSocket.getpeercert`, or an empty mapping."""
@@ -141,7 +144,7 @@ class Tls:
 
     def _read_crl(self) -> frozenset[int]:
         try:
-            return read_revoked_serials(self._crl_file) if self._crl_file else frozenset()
+            return _read_revoked_serials(self._crl_file) if self._crl_file else frozenset()
         except OSError as error:
             flag = f"--{self._prefix or 'client-'}crl-file"
             raise OSError(f"{flag} {self._crl_file}: {_reason(error)}") from error
@@ -256,3 +259,21 @@ def _stamp(path: str) -> tuple[int, int, int] | None:
 
 def _reason(error: OSError) -> str:
     return error.strerror or str(error)
+
+
+def _read_revoked_serials(path: str) -> frozenset[int]:
+    """Return the serial numbers in a file with one DER CRL, or with any number of PEM CRLs.
+    Raises OSError.
+
+    As in etcd, the issuer, signature and dates of a CRL are ignored. OpenSSL's own check would
+    lock out every client once the CRL expires, and the clients of any CA that has no CRL.
+    """
+    from cryptography import x509  # Slow to import, and rarely needed.
+
+    data = Path(path).read_bytes()
+    try:
+        crls = [x509.load_pem_x509_crl(block) for block in _PEM_CRL.findall(data)]
+        crls = crls or [x509.load_der_x509_crl(data)]
+        return frozenset(entry.serial_number for crl in crls for entry in crl)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise OSError("it contains no revocation list in DER or PEM format") from error

@@ -7,12 +7,8 @@ matrix.
 
 from __future__ import annotations
 
-import re
 import ssl
-from pathlib import Path
 from typing import Any
-
-_PEM_CRL = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 
 def configure_trust(context: ssl.SSLContext, ca_file: str) -> None:
@@ -27,24 +23,6 @@ def configure_trust(context: ssl.SSLContext, ca_file: str) -> None:
         context.load_verify_locations(ca_file)
     elif context.protocol == ssl.PROTOCOL_TLS_CLIENT:
         context.load_default_certs()
-
-
-def read_revoked_serials(path: str) -> frozenset[int]:
-    """Return the serial numbers in a file with one DER CRL, or with any number of PEM CRLs.
-    Raises OSError.
-
-    As in etcd, the issuer, signature and dates of a CRL are ignored. OpenSSL's own check would
-    lock out every client once the CRL expires, and the clients of any CA that has no CRL.
-    """
-    from cryptography import x509  # Slow to import, and rarely needed.
-
-    data = Path(path).read_bytes()
-    try:
-        crls = [x509.load_pem_x509_crl(block) for block in _PEM_CRL.findall(data)]
-        crls = crls or [x509.load_der_x509_crl(data)]
-        return frozenset(entry.serial_number for crl in crls for entry in crl)
-    except (ValueError, x509.InvalidVersion) as error:
-        raise OSError("it contains no revocation list in DER or PEM format") from error
 
 
 def presented_serials(connection: ssl.SSLObject) -> list[int]:

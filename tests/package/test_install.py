@@ -1,4 +1,4 @@
-"""Builds the sdist and the wheel as for a release, and tries them in an empty environment.
+"""Builds esker and esker-client as for a release, and tries them in empty environments.
 
 These tests are skipped if pip cannot download packages.
 """
@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from esker.testing import Cluster, free_port
+from tests.cluster.certificates import Authority
 from tests.docs.pages import steps
 from tests.tidy.source import PACKAGES, ROOT
 
@@ -22,6 +24,7 @@ from tests.tidy.source import PACKAGES, ROOT
 pytestmark = [pytest.mark.timeout(900), pytest.mark.xdist_group("archives")]
 
 EXAMPLE = ROOT / "examples/registry"
+PIP = sys.executable, "-m", "pip"
 
 
 def run(*command: str | Path, cwd: Path) -> str:
@@ -44,9 +47,17 @@ def copy_source(target: Path) -> None:
         "LICENSE",
     ):
         shutil.copy(ROOT / name, target)
-    for name in (*PACKAGES, "build-backend"):
+    for name in (*PACKAGES, "build-backend", "esker-client"):
         ignore = shutil.ignore_patterns("__pycache__", "*.so")
         shutil.copytree(ROOT / name, target / name, symlinks=True, ignore=ignore)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def package_index(tmp_path_factory: pytest.TempPathFactory) -> None:
+    probe = [*PIP, "download", "--quiet", "--no-deps", "setuptools"]
+    folder = tmp_path_factory.mktemp("probe")
+    if subprocess.run(probe, cwd=folder, capture_output=True, check=False).returncode:
+        pytest.skip("there is no package index")
 
 
 @pytest.fixture(scope="module")
@@ -57,17 +68,32 @@ def archives(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("package")
     source = folder / "source"
     copy_source(source)
-    probe = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "setuptools"]
-    if subprocess.run(probe, cwd=folder, capture_output=True, check=False).returncode:
-        pytest.skip("there is no package index")
     run(sys.executable, "-m", "build", "--outdir", folder / "dist", cwd=source)
     return folder / "dist"
 
 
-def test_archives_are_fit_for_a_package_index(archives: Path) -> None:
-    found = sorted(archives.iterdir())
+@pytest.fixture(scope="module")
+def client_archives(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The same for esker-client."""
+    folder = tmp_path_factory.mktemp("client")
+    run(sys.executable, "-m", "build", "--outdir", folder, "esker-client", cwd=ROOT)
+    return folder
+
+
+def new_environment(folder: Path, *requirements: str | Path) -> Path:
+    """Install each of the requirements in turn, and return the environment's Python."""
+    run(sys.executable, "-m", "venv", "--without-pip", "environment", cwd=folder)
+    python = folder / "environment/bin/python"
+    for each in requirements:
+        run(*PIP, "--python", python, "install", each, cwd=folder)
+    return python
+
+
+@pytest.mark.parametrize("fixture", ["archives", "client_archives"])
+def test_archives_are_fit_for_a_package_index(fixture: str, request: pytest.FixtureRequest) -> None:
+    found = sorted(request.getfixturevalue(fixture).iterdir())
     assert [path.suffix for path in found] == [".whl", ".gz"]
-    run(sys.executable, "-m", "twine", "check", "--strict", *found, cwd=archives)
+    run(sys.executable, "-m", "twine", "check", "--strict", *found, cwd=ROOT)
 
 
 def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
@@ -89,7 +115,6 @@ def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
     assert names == expected
 
 
-@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
 def test_without_a_compiler_only_a_release_fails(tmp_path: Path) -> None:
     copy_source(source := tmp_path / "source")
     build = "CC=/no/such/compiler", sys.executable, "-m", "build", "--wheel"
@@ -100,7 +125,6 @@ def test_without_a_compiler_only_a_release_fails(tmp_path: Path) -> None:
     assert wheel.name.endswith("-py3-none-any.whl")
 
 
-@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
 def test_a_warning_of_mypyc_fails_the_build(tmp_path: Path) -> None:
     copy_source(source := tmp_path / "source")
     with (source / "mvcc/steps.py").open("a") as file:
@@ -109,7 +133,6 @@ def test_a_warning_of_mypyc_fails_the_build(tmp_path: Path) -> None:
         run(sys.executable, "-m", "build", "--wheel", cwd=source)
 
 
-@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
 def test_a_checkout_without_symlinks_does_not_build(tmp_path: Path) -> None:
     copy_source(source := tmp_path / "source")
     link = source / "esker/node"
@@ -120,13 +143,10 @@ def test_a_checkout_without_symlinks_does_not_build(tmp_path: Path) -> None:
     assert not list(source.rglob("*.whl"))
 
 
-@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
 def test_type_checkers_see_an_editable_install(tmp_path: Path) -> None:
     copy_source(source := tmp_path / "source")
-    run(sys.executable, "-m", "venv", "--without-pip", "environment", cwd=tmp_path)
-    python = tmp_path / "environment/bin/python"
-    pip = sys.executable, "-m", "pip", "--python", python
-    run(*pip, "install", "--no-deps", "--editable", source, cwd=tmp_path)
+    python = new_environment(tmp_path)
+    run(*PIP, "--python", python, "install", "--no-deps", "--editable", source, cwd=tmp_path)
     program = "from esker.node.api.version import VERSION; reveal_type(VERSION)"
     mypy = sys.executable, "-m", "mypy", "--python-executable", python
     assert 'str"' in run(*mypy, "--command", program, cwd=tmp_path)
@@ -150,9 +170,92 @@ def test_example_project_works_in_an_environment_of_its_own(archives: Path, tmp_
     assert "5 passed" in output
 
 
-@pytest.mark.usefixtures("archives")  # Without a package index, it skips the test.
 def test_commands_of_the_tutorial_install_esker(tmp_path: Path) -> None:
     (install,) = steps(ROOT / "docs/tutorial.md", test="tests/package/test_install.py")
     copy_source(tmp_path / "esker")
     script = f"export ESKER_COMPILE=0\n{install.text}\nesker --version"  # To save minutes.
     assert "esker Version" in run("sh", "-ec", script, cwd=tmp_path / "esker")
+
+
+CLIENT_PROGRAM = """
+import asyncio, importlib, pkgutil, sys
+import esker
+from esker.client import messages as m, rpcs
+
+for module in pkgutil.walk_packages(esker.__path__, "esker."):
+    importlib.import_module(module.name)
+
+url, cacert, cert, key = sys.argv[1:]
+options = dict(cacert=cacert, cert=cert, key=key, user="root", password="secret")
+with esker.connect_blocking(url, **options) as kv:
+    kv.call(rpcs.USER_ADD, m.AuthUserAddRequest("root", "secret"))
+    kv.call(rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("root", "root"))
+    kv.call(rpcs.AUTH_ENABLE)
+    kv.put("color", "red")
+
+async def main():
+    async with esker.connect(url, **options) as kv, kv.lock("paint"):
+        print((await kv.get("color")).value)
+
+asyncio.run(main())
+"""
+
+
+def use_client(*python: str | Path, cwd: Path) -> None:
+    """Run a program that logs in to a member over mutual TLS."""
+    authority, url = Authority(cwd / "tls"), f"https://127.0.0.1:{free_port()}"
+    cert, key = authority.issue("anyone")
+    files = {"cert_file": cert, "key_file": key, "trusted_ca_file": authority.certificate}
+    with Cluster(listen_client_urls=url, advertise_client_urls=url, **files):
+        output = run(*python, "-c", CLIENT_PROGRAM, url, authority.certificate, cert, key, cwd=cwd)
+    assert output == "b'red'\n"
+
+
+def test_the_client_works_alone(client_archives: Path, tmp_path: Path) -> None:
+    (wheel,) = client_archives.glob("*-py3-none-any.whl")
+    python = new_environment(tmp_path, wheel)
+    assert len(run(*PIP, "--python", python, "freeze", cwd=tmp_path).splitlines()) == 5
+    use_client(python, cwd=tmp_path)
+    mypy = sys.executable, "-m", "mypy", "--python-executable", python, "--command"
+    program = "import esker; reveal_type(esker.connect_blocking().get('color'))"
+    assert "KeyValue | None" in run(*mypy, program, cwd=tmp_path)
+    for program, advice in {
+        "import esker.testing": "need the full package",
+        "from esker import testing": "need the full package",
+        "import esker; esker.client.discover('example.com', '')": r"needs .*esker-client\[dns\]",
+    }.items():
+        with pytest.raises(AssertionError, match=advice):
+            run(python, "-c", program, cwd=tmp_path)
+
+
+def test_the_client_installs_from_git_into_a_folder(tmp_path: Path) -> None:
+    """As for AWS Lambda, and from a checkout without symlinks, as on Windows."""
+    copy_source(source := tmp_path / "source")
+    commit = "git -c user.name=test -c user.email=test@example.com commit --message=test"
+    run("sh", "-c", f"git init && git add . && {commit}", cwd=source)
+    no_links = "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=core.symlinks", "GIT_CONFIG_VALUE_0=false"
+    url = f"git+{source.as_uri()}#subdirectory=esker-client"
+    run("env", *no_links, *PIP, "install", "--target", "folder", url, cwd=tmp_path)
+    use_client("env", "PYTHONPATH=folder", new_environment(tmp_path), cwd=tmp_path)
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["client last", "client first"])
+def test_both_distributions_work_together(
+    archives: Path, client_archives: Path, tmp_path: Path, order: int
+) -> None:
+    wheels = [*archives.glob("*.whl"), *client_archives.glob("*.whl")]
+    python = new_environment(tmp_path, *wheels[::order])
+    assert "Build: compiled" in run(python.with_name("esker"), "--version", cwd=tmp_path)
+    run(python.with_name("esker"), "local", "--demo", cwd=tmp_path)
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["client last", "client first"])
+def test_distributions_of_different_commits_refuse_to_run(
+    archives: Path, tmp_path: Path, order: int
+) -> None:
+    copy_source(source := tmp_path / "source")
+    with (source / "node/http2/frames.py").open("a") as file:
+        file.write("ADDED_LATER = True\n")
+    python = new_environment(tmp_path, *[*archives.glob("*.whl"), source / "esker-client"][::order])
+    with pytest.raises(AssertionError, match="have overwritten each other"):
+        run(python, "-c", "import esker", cwd=tmp_path)

@@ -1,0 +1,34 @@
+"""esker-client declares what the client imports. tests/package installs it."""
+
+from __future__ import annotations
+
+import ast
+import re
+import runpy
+import sys
+import tomllib
+
+from tests.tidy.source import ROOT
+
+BUILD = runpy.run_path(str(ROOT / "esker-client/hatch_build.py"))
+FULL = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+CLIENT = tomllib.loads((ROOT / "esker-client/pyproject.toml").read_text())["project"]
+REQUIREMENTS = CLIENT["dependencies"] + CLIENT["optional-dependencies"]["dns"]
+DISTRIBUTIONS = {"dns": "dnspython", "google": "protobuf", "mypy_extensions": "mypy-extensions"}
+
+
+def test_the_client_imports_exactly_its_dependencies() -> None:
+    importers = {
+        name.partition(".")[0]: path
+        for path, source in BUILD["client_sources"]().items()
+        for name in BUILD["imports"](ast.parse(source.read_bytes()))
+    }
+    outside = importers.keys() - sys.stdlib_module_names - {"esker"}
+    needed = {DISTRIBUTIONS.get(name, name): importers[name] for name in outside}
+    assert set(needed) == {re.split(r"[^\w-]", each)[0] for each in REQUIREMENTS}, needed
+
+
+def test_shared_metadata_is_the_same_as_that_of_the_full_package() -> None:
+    for key in ("version", "requires-python", "license"):
+        assert CLIENT[key] == FULL[key], key
+    assert set(REQUIREMENTS) <= set(FULL["dependencies"])
