@@ -1,6 +1,7 @@
 """esker: a Raft-replicated, multi-version key-value cluster that speaks etcd's v3 API.
 
     esker.client    the client for esker and etcd, which `esker.connect` returns
+    esker.embedded  a member inside a program, which `esker.serve` returns
     esker.raft      the replicated log
     esker.mvcc      the multi-version key-value store
     esker.node      a cluster member, built on both
@@ -27,6 +28,8 @@ __all__ = ["connect", "connect_blocking"]
 
 if TYPE_CHECKING:
     from esker.client import connect, connect_blocking
+    from esker.embedded import ServeError as ServeError
+    from esker.embedded import serve as serve
 else:
 
     def __getattr__(name: str) -> object:
@@ -35,4 +38,6 @@ else:
             return import_module("esker.client")
         if name in __all__:
             return getattr(import_module("esker.client"), name)
+        if name in ("serve", "ServeError"):  # Not in `__all__`, because esker-client lacks them.
+            return getattr(import_module("esker.embedded"), name)
         raise AttributeError(f"module 'esker' has no attribute {name!r}")

@@ -1,4 +1,4 @@
-"""Runs a member as a child process. `esker local` and `esker.testing` are both built on this.
+"""Runs a member as a child process, for `esker local`, `esker.testing` and `esker.serve`.
 
 The child exits when its parent does, even if the parent is killed: it holds the read end of a pipe
 (the lifeline) whose write end only the parent has.
@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import BinaryIO
@@ -21,6 +22,9 @@ from esker.node.runtime import interpreter
 COMMAND = (sys.executable, "-P", "-m", __name__)
 LIFELINE_VARIABLE = "ESKER_LIFELINE_FD"
 STOP_SECONDS = 20.0
+BACKOFF_INITIAL_SECONDS, BACKOFF_MAX_SECONDS = 0.5, 15.0
+BACKOFF_RESET_SECONDS = 30.0
+"""A member that has run this long gets the initial backoff again."""
 
 
 class MemberProcess:
@@ -68,27 +72,26 @@ class MemberProcess:
         """Return the complete command line."""
         return [*self.command, *self.options()]
 
-    def launch(self, environment: Mapping[str, str] | None = None) -> None:
+    def launch(self, environment: Mapping[str, str] | None = None, *, output: int = 0) -> None:
         """Start the process with extra environment variables, without waiting for it to serve.
 
-        The caller's `ETCD_*` variables are not inherited, because they would conflict with flags.
+        Its stdout and stderr go to `log_path`, unless `output` is given, such as `subprocess.PIPE`.
         """
         assert not self.running, f"{self.name} is already running"
         self._close_lifeline()
-        inherited = {
-            name: value
-            for name, value in interpreter.environment().items()
-            if not name.startswith("ETCD_")
-        }
         read_end, write_end = os.pipe()
         self._lifeline = os.fdopen(write_end, "wb")
         with os.fdopen(read_end, "rb"), self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 self.arguments(),
-                env={**inherited, LIFELINE_VARIABLE: str(read_end), **(environment or {})},
+                env={
+                    **child_environment(),
+                    LIFELINE_VARIABLE: str(read_end),
+                    **(environment or {}),
+                },
                 stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
+                stdout=output or log,
+                stderr=output or log,
                 pass_fds=[read_end],
                 # Ctrl-C should reach only the parent, which then stops its members. Another
                 # command may ignore the lifeline, so it stays in the parent's process group.
@@ -131,6 +134,50 @@ class MemberProcess:
     def _close_lifeline(self) -> None:
         if self._lifeline is not None:
             self._lifeline.close()
+
+
+class Backoff:
+    """The exponentially growing delays between the restarts of one member."""
+
+    def __init__(self) -> None:
+        self._delay, self._started_at = BACKOFF_INITIAL_SECONDS, 0.0
+
+    def started(self) -> None:
+        self._started_at = time.monotonic()
+
+    def next_delay(self) -> float:
+        if time.monotonic() - self._started_at > BACKOFF_RESET_SECONDS:
+            self._delay = BACKOFF_INITIAL_SECONDS
+        delay, self._delay = self._delay, min(2 * self._delay, BACKOFF_MAX_SECONDS)
+        return delay
+
+
+def exit_reason(code: int) -> str:
+    return f"exit code {code}" if code >= 0 else f"killed by {signal.Signals(-code).name}"
+
+
+def child_environment() -> dict[str, str]:
+    """Return this process's environment without what is not meant for a member.
+
+    `ETCD_*` variables would conflict with flags, a member needs its assertions, and it must not
+    report its parent's service as ready.
+    """
+    return {
+        name: value
+        for name, value in interpreter.environment().items()
+        if not name.startswith("ETCD_") and name not in ("PYTHONOPTIMIZE", "NOTIFY_SOCKET")
+    }
+
+
+def as_flags(keywords: Mapping[str, object]) -> dict[str, str]:
+    """Convert keyword arguments to flags. A list is joined with commas, and None is left out."""
+    return {
+        name.replace("_", "-"): ",".join(map(str, value))
+        if isinstance(value, list | tuple)
+        else str(value)
+        for name, value in keywords.items()
+        if value is not None
+    }
 
 
 def initial_cluster(members: Iterable[MemberProcess]) -> str:

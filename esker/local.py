@@ -32,7 +32,7 @@ from rich.table import Table
 
 from esker.client import BlockingClient, Error, connect_blocking, rpcs
 from esker.client.probes import read_page
-from esker.launcher import MemberProcess, initial_cluster
+from esker.launcher import Backoff, MemberProcess, exit_reason, initial_cluster
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import READERS
 from esker.node.config.sources import RawSettings, read_arguments
@@ -57,10 +57,6 @@ PER_MEMBER_FLAGS = {
 START_SECONDS = 30.0
 POLL_SECONDS = 0.2
 LEADER_POLL_SECONDS = 2.0
-BACKOFF_INITIAL_SECONDS = 0.5
-BACKOFF_MAX_SECONDS = 15.0
-BACKOFF_RESET_SECONDS = 30.0
-"""A member that has run this long gets the initial backoff again."""
 
 Repairs = Mapping[str, Mapping[str, int]]
 """`repairs` in /debug/vars: by peer URL, their `count` and whether one is `active`."""
@@ -82,8 +78,7 @@ class Child(MemberProcess):
             data_dir=root / name,
             log_path=root / f"{name}.log",
         )
-        self.started_at = 0.0
-        self.backoff_seconds = BACKOFF_INITIAL_SECONDS
+        self.backoff = Backoff()
         self.restart_at: float | None = None
 
     @cached_property
@@ -92,7 +87,7 @@ class Child(MemberProcess):
 
     def start(self) -> None:
         self.launch()
-        self.started_at = time.monotonic()
+        self.backoff.started()
         self.restart_at = None
 
     def last_warning(self) -> str:
@@ -263,14 +258,12 @@ class Supervisor:
             return
         if child.restart_at is None:
             assert child.process is not None
-            if now - child.started_at > BACKOFF_RESET_SECONDS:
-                child.backoff_seconds = BACKOFF_INITIAL_SECONDS
-            child.restart_at = now + child.backoff_seconds
+            delay = child.backoff.next_delay()
+            child.restart_at = now + delay
             console.print(
-                f"{child.name} exited ({_exit_reason(child.process.returncode)});"
-                f" restarting in {child.backoff_seconds:g} s (log: {child.log_path})"
+                f"{child.name} exited ({exit_reason(child.process.returncode)});"
+                f" restarting in {delay:g} s (log: {child.log_path})"
             )
-            child.backoff_seconds = min(child.backoff_seconds * 2, BACKOFF_MAX_SECONDS)
         elif now >= child.restart_at:
             child.start()
             assert child.process is not None
@@ -298,10 +291,6 @@ def _check_free(url: str) -> None:
             probe.bind((parts.hostname, parts.port))
         except OSError as error:
             raise LocalError(f"cannot listen on {url}: {error.strerror}") from error
-
-
-def _exit_reason(code: int) -> str:
-    return f"exit code {code}" if code >= 0 else f"killed by {signal.Signals(-code).name}"
 
 
 def demonstrate(children: Sequence[Child]) -> None:

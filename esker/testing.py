@@ -29,7 +29,7 @@ from typing import Self
 from urllib.parse import urlsplit
 
 from esker.client import BlockingClient, Error, Unavailable, connect_blocking, messages, rpcs
-from esker.launcher import MemberProcess, initial_cluster
+from esker.launcher import MemberProcess, as_flags, initial_cluster
 
 HOST = "127.0.0.1"
 START_SECONDS = 60.0
@@ -175,7 +175,7 @@ class Cluster:
 
     def __init__(self, size: int = 1, **flags: object) -> None:
         self._size = size
-        self._flags = {name.replace("_", "-"): str(value) for name, value in flags.items()}
+        self._flags = as_flags(flags)
         self._temporary: Path | None = None
         self.members: list[Member] = []
 

@@ -21,7 +21,9 @@ from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity.start import Memory, Restart
+from esker.node.member.announcer import Announcer
 from esker.node.member.lifecycle import run_member
+from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
 from esker.node.runtime import interpreter, logs
@@ -123,12 +125,22 @@ def run(config: NodeConfig, hit: Hit) -> int:
 async def _serve(config: NodeConfig, hit: Hit) -> None:
     shutdown = Shutdown()
     _on_stop_signal(_exit_during_startup)
+    seams, announcer = Seams(hit=hit), None
+    if config.is_embedded:
+        announcer = Announcer()
+        seams = seams._replace(waiting_port=announcer.open_waiting_port)
+
+    def opened(member: RunningMember) -> None:
+        _on_stop_signal(shutdown.stop)
+        if announcer:
+            announcer.follow(member.parts)
+
     await run_member(
         config,
-        Seams(hit=hit),
+        seams,
         shutdown,
-        opened=lambda _: _on_stop_signal(shutdown.stop),
-        serving=notify_ready,
+        opened=opened,
+        serving=announcer.serving if announcer else notify_ready,
         stopped=lambda: _on_stop_signal(_exit_during_startup),
         memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
     )

@@ -42,7 +42,7 @@ def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig
     listen_urls, _ = raw.values.get("listen-client-urls", (LOCAL_CLIENT[0], ""))
     if listen_urls != LOCAL_CLIENT[0] and "advertise-client-urls" not in raw.values:
         raw.errors.append("--advertise-client-urls is required when --listen-client-urls is set")
-    return _build(raw)
+    return _build(raw, is_embedded="_ESKER_EMBEDDED" in environment)
 
 
 def _from_yaml(others: RawSettings, path: str) -> RawSettings:
@@ -56,7 +56,7 @@ def _from_yaml(others: RawSettings, path: str) -> RawSettings:
     return raw
 
 
-def _build(raw: RawSettings) -> NodeConfig:
+def _build(raw: RawSettings, *, is_embedded: bool = False) -> NodeConfig:
     """Parse the values, fill in defaults and validate. Raises ConfigError."""
     parsed = raw.parse()
     settings: dict[str, Any] = {name.replace("-", "_"): value for name, value in parsed.items()}
@@ -66,7 +66,7 @@ def _build(raw: RawSettings) -> NodeConfig:
     settings.setdefault(
         "initial_cluster", {name: settings.get("initial_advertise_peer_urls", LOCAL_PEER)}
     )
-    config = NodeConfig(**settings)
+    config = NodeConfig(**settings, is_embedded=is_embedded)
     if config.has_data:
         raw.unparsable.pop("initial-cluster", None)
     # An unparsable flag is already reported. Do not also complain about the default in its place.

@@ -351,6 +351,10 @@ class NodeConfig:
 
     has_initial_cluster: bool = False
     """Whether --initial-cluster was given, rather than derived from the name."""
+    is_embedded: bool = False
+    """Whether `esker.serve` runs this member. It then needs no peer port, announces its progress,
+    and exits instead of waiting if the directory is another cluster's.
+    """
     notes: tuple[str, ...] = ()
     """Warnings for the operator, logged once logging is configured."""
 

@@ -84,7 +84,7 @@ def _address_errors(config: NodeConfig) -> Iterator[str]:
         flag = f"listen-{kind}-urls"
         urls: tuple[str, ...] = _value(config, flag)
         listen_urls += urls
-        if not urls and kind in ("client", "peer"):
+        if not urls and (kind == "client" or (kind == "peer" and not config.is_embedded)):
             yield f"--{flag}: needs at least one URL"
         for url in urls:
             if not values.binds(url):

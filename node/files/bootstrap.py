@@ -46,8 +46,10 @@ BUILDING = "restoring"
 """The subdirectory of the data directory in which a restore builds the member."""
 STAGING = "recovering"
 """The one in which `esker recover` does."""
-LEFT_BY_RESTORES = frozenset({BUILDING, STAGING, "RESTORES"})
-"""A data directory that has nothing else still counts as empty. e7bb3e32 leaves the last."""
+LEFT_BY_RESTORES = frozenset({BUILDING, STAGING, "serve", "RESTORES"})
+"""A data directory that has nothing else still counts as empty. `esker.serve` keeps its sockets in
+the third, and e7bb3e32 leaves the last.
+"""
 CHECK_VOLUMES = "Check --data-dir and --wal-dir, and that the right volumes are mounted"
 
 

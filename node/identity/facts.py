@@ -61,7 +61,7 @@ class Flags(NamedTuple):
         peers = {name: frozenset(each) for name, each in listed.items() if name != config.name}
         peers = {name: each for name, each in peers.items() if urls.isdisjoint(each)}
         # Tests and trials should not pay for the delay. kubeadm's first member lists itself.
-        is_local = urls == {*config.listen_peer_urls} and all(map(_is_loopback, urls))
+        is_local = {*config.listen_peer_urls} in (urls, set()) and all(map(_is_loopback, urls))
         is_new = config.initial_cluster_state == "new" and config.name in listed
         return cls(
             config.name,

@@ -24,7 +24,7 @@ from esker.node.identity import birth
 from esker.node.identity.advice import Advice, advise, finding_of, name_of, opening_warning
 from esker.node.identity.decide import Action, Decision, Row, decide
 from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
-from esker.node.identity.facts import Cause, Condition, Files, Flags, Order, Seal
+from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Order, Seal
 from esker.node.identity.spec import SpecSource
 from esker.node.identity.survey import PROBE_SECONDS, PeerPorts, Survey
 from esker.node.storage.damage import damage_in
@@ -117,6 +117,8 @@ class Start:
         """Decide once, and act on it. Return whether the member may run."""
         directory, survey = self._directory, self.survey
         await directory.look()
+        if self._config.is_embedded and not self._config.force_new_cluster:
+            _check_cluster(self._config, directory.found.state)
         began = self._now()
         await self._ask(directory.found)
         directory.notice_changes()
@@ -309,6 +311,25 @@ class Start:
         else:
             self._directory.damaged.write_marker(finding)
         raise self._restart(finding, files)
+
+
+def _check_cluster(config: NodeConfig, own: Description) -> None:
+    """Raise BootstrapError if the files list none of the members that the program has named.
+
+    The `--initial-*` flags would be ignored, and the program would use a cluster that it does not
+    mean, or wait for one forever.
+    """
+    if config.has_initial_cluster:
+        fits = any(map(own.member_at, config.initial_cluster.values()))
+    else:
+        fits = len(own.members) == 1 or bool(config.listen_peer_urls)
+    if own.members and not fits:
+        members = ", ".join(f"{each.name} at {','.join(each.peerURLs)}" for each in own.members)
+        found = "a lone member" if len(own.members) == 1 else members
+        raise BootstrapError(
+            f"{config.data_dir} belongs to another cluster ({found}). Use that cluster's peers, or"
+            " another directory. To carry the data over, restore a snapshot"
+        )
 
 
 def _denied(config: NodeConfig, error: PermissionError) -> str:
