@@ -85,7 +85,7 @@ def imports(module: Module) -> Iterator[tuple[str, int]]:
         elif isinstance(node, ast.ImportFrom):
             base = short(node.module or "")
             for alias in node.names:
-                inner = f"{base}.{alias.name}"
+                inner = short(f"{base}.{alias.name}")
                 yield (inner if inner in names() else base), node.lineno
 
 
