@@ -6,6 +6,8 @@
 Each member is a child process on free loopback ports, with its data in a temporary directory. It
 starts in about a second and exits with your program, even if your program is killed. Under pytest,
 use the `esker_member` and `esker_cluster` fixtures (`esker.pytest_plugin`).
+
+The methods block. In an async test, await their counterparts: `await member.aio.restart()`.
 """
 
 from __future__ import annotations
@@ -22,14 +24,26 @@ import time
 import warnings
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from functools import cache
 from pathlib import Path
 from typing import Self
 from urllib.parse import urlsplit
 
-from esker.client import BlockingClient, Error, Unavailable, connect_blocking, messages, rpcs
+from esker.awaitable import Fault, in_thread
+from esker.client import (
+    BlockingClient,
+    Compacted,
+    Error,
+    Unavailable,
+    connect_blocking,
+    messages,
+    rpcs,
+)
 from esker.launcher import MemberProcess, as_flags, initial_cluster
+from esker.node.net import partition
+from esker.snapshots.download import download
 
 HOST = "127.0.0.1"
 START_SECONDS = 60.0
@@ -54,6 +68,7 @@ class Member(MemberProcess):
     """One member. Point your client at `host` and `port`, which survive restarts."""
 
     host = HOST
+    cluster: Cluster
 
     def __init__(self, name: str, directory: Path) -> None:
         super().__init__(
@@ -65,6 +80,7 @@ class Member(MemberProcess):
         )
         self.directory = directory
         self._paused = False
+        self._partition_file = directory / "isolated"
         directory.mkdir(parents=True, exist_ok=True)
 
     @property
@@ -83,6 +99,10 @@ class Member(MemberProcess):
     @property
     def url(self) -> str:
         return self.client_url
+
+    @property
+    def aio(self) -> AsyncMember:
+        return AsyncMember(self)
 
     def start(self) -> None:
         """Start the member on its existing data and wait until it serves clients."""
@@ -121,14 +141,9 @@ class Member(MemberProcess):
         self.send_signal(signal.SIGCONT)
         self._paused = False
 
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Pause the member for the duration of the block."""
-        self.pause()
-        try:
-            yield
-        finally:
-            self.resume()
+    def paused(self) -> Fault:
+        """Pause the member for the duration of a `with` or `async with` block."""
+        return Fault(begin=self.pause, end=self.resume)
 
     def expire_leases(self, *ids: int) -> None:
         """Expire the given leases immediately, or all leases if no ID is given.
@@ -140,6 +155,37 @@ class Member(MemberProcess):
             for lease in ids or [each.ID for each in client.call(rpcs.LEASE_LEASES).leases]:
                 client.call(rpcs.LEASE_REVOKE, messages.LeaseRevokeRequest(lease))
 
+    def compact(self) -> int:
+        """Discard all history before the current revision, and return that revision."""
+        with self._connect() as client:
+            revision = client.call(rpcs.RANGE, messages.RangeRequest(b"\0")).header.revision
+            with suppress(Compacted):  # Nothing was written since the last compaction.
+                client.call(rpcs.COMPACT, messages.CompactionRequest(revision, physical=True))
+        return revision
+
+    def snapshot(self) -> Path:
+        """Save a snapshot with every acknowledged write. The file is deleted with the cluster."""
+        path = Path(tempfile.mkdtemp(prefix="snapshot-", dir=self.directory), "snapshot.db")
+        with self._connect() as client:
+            client.get(b"\0")  # A follower may not have applied the last writes yet.
+            download(client, str(path))
+        return path
+
+    def restore(self, snapshot: str | Path, *, bump: bool = True) -> None:
+        """Restore this member's whole cluster; see `Cluster.restore`."""
+        self.cluster.restore(snapshot, bump=bump)
+
+    def _isolate(self) -> None:
+        self._partition_file.touch()
+        deadline = time.monotonic() + START_SECONDS
+        while self.running and not self._paused and not self._partition_file.stat().st_size:
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"{self.name} has not closed its peer connections")
+            time.sleep(partition.POLL_SECONDS / 2)
+
+    def _reconnect(self) -> None:
+        self._partition_file.unlink(missing_ok=True)
+
     def _connect(self) -> BlockingClient:
         return connect_blocking(self.client_url, timeout=START_SECONDS)
 
@@ -149,7 +195,7 @@ class Member(MemberProcess):
         path.unlink(missing_ok=True)
         notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         notifications.bind(str(path))
-        self.launch({"NOTIFY_SOCKET": str(path)})
+        self.launch({"NOTIFY_SOCKET": str(path), partition.VARIABLE: str(self._partition_file)})
         return notifications
 
     def _wait_ready(self, notifications: socket.socket) -> None:
@@ -164,8 +210,30 @@ class Member(MemberProcess):
         raise StartFailed(f"{self.name} {state}:\n{self.log_tail(10)}")
 
 
+class AsyncMember:
+    """The blocking methods of a `Member`, as coroutines."""
+
+    def __init__(self, member: Member) -> None:
+        self.start, self.stop = in_thread(member.start), in_thread(member.stop)
+        self.kill, self.restart = in_thread(member.kill), in_thread(member.restart)
+        self.pause, self.resume = in_thread(member.pause), in_thread(member.resume)
+        self.snapshot, self.restore = in_thread(member.snapshot), in_thread(member.restore)
+        self.expire_leases = in_thread(member.expire_leases)
+        self.compact = in_thread(member.compact)
+
+
+class AsyncCluster:
+    """The blocking methods of a `Cluster`, as coroutines."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.start, self.end = in_thread(cluster.start), in_thread(cluster.end)
+        self.leader, self.clear = in_thread(cluster.leader), in_thread(cluster.clear)
+        self.snapshot, self.restore = in_thread(cluster.snapshot), in_thread(cluster.restore)
+        self.compact = in_thread(cluster.compact)
+
+
 class Cluster:
-    """A new cluster of one or more members, started and torn down by a `with` block.
+    """A new cluster of one or more members, started and torn down by `with` or `async with`.
 
     Keyword arguments become flags of every member, with `_` for `-`:
     `Cluster(3, quota_backend_bytes=16 << 20)`.
@@ -177,6 +245,7 @@ class Cluster:
         self._size = size
         self._flags = as_flags(flags)
         self._temporary: Path | None = None
+        self._bumped_revision = 0
         self.members: list[Member] = []
 
     def __getitem__(self, number: int) -> Member:
@@ -193,6 +262,17 @@ class Cluster:
 
     def __exit__(self, *_: object) -> None:
         self.end()
+
+    async def __aenter__(self) -> Self:
+        await Fault(begin=self.start, end=self.end).__aenter__()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aio.end()
+
+    @property
+    def aio(self) -> AsyncCluster:
+        return AsyncCluster(self)
 
     @property
     def endpoints(self) -> str:
@@ -225,14 +305,14 @@ class Cluster:
             self.members = []
 
     def leader(self) -> Member:
-        """Wait until the cluster has a leader and return it. Paused members are skipped.
+        """Wait until the cluster has a leader that is neither paused nor isolated, and return it.
 
         Raises LoginRequired while authentication is enabled.
         """
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             for member in self.members:
-                if member._paused:
+                if member._paused or member._partition_file.exists():
                     continue
                 with suppress(Unavailable), member._connect() as client:
                     status = client.with_options(retry_timeout=0).call(rpcs.STATUS)
@@ -240,6 +320,43 @@ class Cluster:
                         return member
             time.sleep(0.05)
         raise TimeoutError(f"no leader within {START_SECONDS:g} s")
+
+    def isolated(self, member: Member) -> Fault:
+        """Cut a member off from its peers for the duration of a `with` or `async with` block.
+
+        Its clients still reach it. If it was the leader, the others elect a new one.
+        """
+        if member not in self.members:
+            raise ValueError(f"{member!r} is not a member of this cluster")
+        return Fault(begin=member._isolate, end=member._reconnect)
+
+    def compact(self) -> int:
+        """See `Member.compact`."""
+        return self.leader().compact()
+
+    def snapshot(self) -> Path:
+        """See `Member.snapshot`."""
+        return self.leader().snapshot()
+
+    def restore(self, snapshot: str | Path, *, bump: bool = True) -> None:
+        """Kill all members, and start a new cluster from a snapshot at the same endpoints.
+
+        With `bump`, as in `eskerctl snapshot restore`, revisions continue above all earlier ones
+        and the history is compacted. Without it, they continue from the snapshot's. A file that
+        cannot be restored leaves the cluster as it is.
+        """
+        assert self._temporary is not None, "the cluster has not been started"
+        with tempfile.TemporaryDirectory(dir=self._temporary) as staging:
+            token = Path(staging).name
+            with ThreadPoolExecutor(1) as thread:  # This one may already run an event loop.
+                thread.submit(self._restore_into, Path(staging), str(snapshot), bump).result()
+            for member in self.members:
+                member.kill()
+                member._reconnect()
+                member.flags["initial-cluster-token"] = token
+                shutil.rmtree(member.data_dir)
+                Path(staging, member.name).rename(member.data_dir)
+        self._start_members()
 
     def clear(self) -> None:
         """Delete everything that a test left behind, and restart any member that is down.
@@ -249,6 +366,7 @@ class Cluster:
         instead, on different ports.
         """
         for member in self.members:
+            member._reconnect()
             if member.running:
                 member.resume()
             else:
@@ -267,7 +385,7 @@ class Cluster:
         self.members = [self.member_class(name, root / name) for name in names]
         bootstrap = {"initial-cluster": initial_cluster(self), "initial-cluster-token": token}
         for member in self.members:
-            member.flags = bootstrap | self._flags
+            member.cluster, member.flags = self, bootstrap | self._flags
 
     def _start(self) -> None:
         self._temporary = Path(tempfile.mkdtemp(prefix="esker-test-"))
@@ -275,6 +393,9 @@ class Cluster:
         if self._size == 1 and "initial-cluster" not in self._flags:
             # With this flag, a lone member would first listen for former peers.
             del self.members[0].flags["initial-cluster"]
+        self._start_members()
+
+    def _start_members(self) -> None:
         with ExitStack() as sockets:
             starting = [
                 (member, sockets.enter_context(member._launch_with_notify_socket()))
@@ -282,6 +403,28 @@ class Cluster:
             ]
             for member, notifications in starting:
                 member._wait_ready(notifications)
+
+    def _restore_into(self, root: Path, snapshot: str, bump: bool) -> None:
+        """Create each member's data directory under `root`, whose name is the new token."""
+        # Most test runs never restore, and these load the storage engine.
+        from esker.node.files.restore import SAFE_BUMP, restore_snapshot
+        from esker.snapshots.files import check_digest
+
+        check_digest(snapshot, required=True)
+        seen = self._bumped_revision
+        for member in self.members:
+            revision = restore_snapshot(
+                snapshot,
+                name=member.name,
+                data_dir=str(root / member.name),
+                wal_dir="",
+                initial_cluster=initial_cluster(self),
+                initial_cluster_token=root.name,
+                initial_advertise_peer_urls=member.peer_url,
+                bump_revision=SAFE_BUMP if bump else 0,
+                seen_revision=seen,
+            )
+            self._bumped_revision = max(seen, revision)
 
     def _delete_all(self, member: Member) -> bool:
         """Delete keys, leases, users and roles, and reset the quota.

@@ -39,6 +39,7 @@ from esker.node.membership.peers import Peers
 from esker.node.membership.publish import publish
 from esker.node.membership.repair import Repairs
 from esker.node.membership.scaling import Scaling
+from esker.node.net.partition import with_partition
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.net.peer_sockets import ResolvingSockets, TlsSockets, peer_sockets
 from esker.node.net.tls import client_listener
@@ -90,7 +91,7 @@ class Builder:
         self._source = source = SpecSource(config, seams.read_spec)
         self._tls, sockets = client_listener(config), peer_sockets(config)
         self._tls_roles = self._tls, *(sockets.roles if isinstance(sockets, TlsSockets) else ())
-        self._sockets = ResolvingSockets(sockets, lambda: source.addresses)
+        self._sockets = ResolvingSockets(with_partition(sockets), lambda: source.addresses)
         self._ports = seams.discovery(self._sockets)
         opener = Opener(
             seams.disk,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
 import re
@@ -14,8 +15,18 @@ from typing import Any
 
 import pytest
 
-from esker.client import LoginRequired, connect_blocking, op, rpcs
+from esker.client import (
+    Compacted,
+    LoginRequired,
+    Restored,
+    Unavailable,
+    connect,
+    connect_blocking,
+    op,
+    rpcs,
+)
 from esker.client import messages as m
+from esker.snapshots.errors import SnapshotError
 from esker.testing import PORTS, Cluster, Member, StartFailed, free_port
 from tests.cluster.harness import wait_until
 
@@ -39,7 +50,7 @@ def test_plugin_imports_neither_the_server_nor_the_members() -> None:
     """Every pytest run in the user's environment loads the plugin."""
     show = "import sys, esker.pytest_plugin; print(*(m for m in sys.modules if m[:5] == 'esker'))"
     done = subprocess.run([sys.executable, "-c", show], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["esker", "esker.pytest_plugin"]
+    assert sorted(done.stdout.split()) == ["esker", "esker.distributions", "esker.pytest_plugin"]
 
 
 def test_clear_deletes_all_traces_of_a_test(cluster: Cluster) -> None:
@@ -120,6 +131,79 @@ def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyP
             assert cluster.leader() is not old
         cluster.clear()
         assert [keys(member) for member in cluster] == [0, 0, 0]
+
+
+def test_compact_discards_the_history(cluster: Cluster) -> None:
+    with connect_blocking(cluster.endpoints) as kv:
+        old, new = (kv.put("key", value).revision for value in ("old", "new"))
+        assert cluster[0].compact() == cluster.compact() == new
+        with pytest.raises(Compacted):
+            kv.get("key", revision=old)
+
+
+async def test_restore_replaces_the_history(cluster: Cluster, tmp_path: Path) -> None:
+    """The blocking calls work in an async test too."""
+    member = cluster[0]
+    async with connect(member.endpoint) as kv:
+        saved = (await kv.put("key", "saved")).revision
+        snapshot = member.snapshot()
+        highest = (await kv.put("key", "lost")).revision
+        (tmp_path / "cut.db").write_bytes(snapshot.read_bytes()[:-1])
+        with pytest.raises(SnapshotError):
+            member.restore(tmp_path / "cut.db")
+        assert (await kv.get("key")).value == b"lost"
+        for _ in range(2):
+            member.restore(snapshot)
+            assert (await kv.get("key")).value == b"saved"
+            highest, before = (await kv.put("key", "lost")).revision, highest
+            assert highest > before
+        member.restore(snapshot, bump=False)
+        assert (await kv.get("key")).mod_revision == saved
+        assert (await kv.put("key", "again")).revision == saved + 1
+
+
+async def test_a_cluster_is_restored_under_its_clients() -> None:
+    async with Cluster(3) as cluster, connect(cluster.endpoints, retry_timeout=60) as kv:
+        await kv.put("key", "saved")
+        snapshot = await cluster[2].aio.snapshot()
+        await kv.put("key", "lost")
+        with pytest.raises(Restored):
+            async with kv.watch("key") as watch:
+                await cluster.aio.restore(snapshot)
+                await anext(watch)
+        for member in cluster:
+            assert (await kv.at(member.endpoint).get("key")).value == b"saved"
+
+
+async def test_an_isolated_member_serves_clients_but_hears_no_peers() -> None:
+    async with Cluster(3) as cluster:
+        old = await cluster.aio.leader()
+        async with connect(old.endpoint, retry_timeout=60) as kv:
+            await kv.put("key", "before")
+            async with cluster.isolated(old):
+                new = await cluster.aio.leader()
+                assert new is not old
+                await kv.at(new.endpoint).put("key", "after")
+                assert (await kv.get("key", serializable=True)).value == b"before"
+                with pytest.raises(Unavailable):
+                    await kv.with_options(retry_timeout=0).get("key")
+            assert (await kv.get("key")).value == b"after"
+        with pytest.raises(ValueError, match="not a member"):
+            cluster.isolated(0)
+
+
+async def test_awaited_faults_leave_the_loop_running(cluster: Cluster) -> None:
+    member = cluster[0]
+    async with member.paused():
+        expiring = asyncio.create_task(member.aio.expire_leases())
+        await asyncio.sleep(0.1)  # A blocked loop would never get to resume the member.
+        assert not expiring.done()
+    await expiring
+    restarting = asyncio.create_task(member.aio.restart())
+    await asyncio.sleep(0.01)
+    restarting.cancel()
+    await asyncio.wait([restarting])
+    call(member, rpcs.STATUS)  # A canceled fault is not left half done.
 
 
 def test_member_that_cannot_start_shows_its_log() -> None:
