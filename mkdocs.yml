@@ -69,35 +69,32 @@ nav:
   - Start:
       - index.md
       - tutorial.md
-      - esker-or-etcd.md
-      - benchmark.md
-      - tested.md
+  - Python:
       - client.md
-  - Migrate:
-      - moving-from-etcd.md
+      - client-reference.md
+  - Replace etcd:
+      - esker-or-etcd.md
       - differences.md
+      - moving-from-etcd.md
       - kubernetes.md
   - Deploy:
       - installation.md
       - helm.md
       - tls.md
       - monitoring.md
+      - backups.md
+      - compaction.md
   - Incidents:
       - troubleshooting.md
       - space.md
-      - undo.md
       - console.md
-  - Backup:
-      - backups.md
+      - undo.md
       - restore.md
   - Reference:
       - settings.md
       - errors.md
       - metrics.md
       - limits.md
-      - client-reference.md
-      - glossary.md
-  - Internals:
+      - benchmark.md
       - self-repair.md
-      - compaction.md
       - decisions.md

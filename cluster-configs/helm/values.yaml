@@ -54,7 +54,7 @@ backup:
     className: ""
   # The source of the volume that snapshots pass through. An emptyDir if empty.
   tmpVolume: {}
-  # Enough for the backup and a restore that it serves at the same time; see docs/backups.md.
+  # Enough for the backup and a restore that it serves at the same time.
   # There is no limit, because `backup verify` and `undo` in this pod need memory for every key.
   resources:
     requests:

@@ -1,8 +1,7 @@
 """The checks behind `eskerctl doctor`. `examine` is a pure function of the members' responses.
 
 Each check reports once, for all the members that it applies to, with the figures of the worst.
-Thresholds are those of cluster-configs/monitoring/rules.yml, and docs/troubleshooting.md lists the
-checks; tests enforce both.
+Thresholds are those of cluster-configs/monitoring/rules.yml, which a test enforces.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ Samples = Sequence[tuple[MemberFacts, MemberFacts]]
 
 
 class Check(Enum):
-    """The checks, by the stable names that reports and the documentation use."""
+    """The checks, by the stable names that reports use."""
 
     SEPARATE_CLUSTERS = "separate-clusters"
     QUORUM_LOST = "quorum-lost"

@@ -2,7 +2,7 @@
 
     python -m tests.cluster.storage_faults [ETCD]
 
-prints the figures in docs/self-repair.md. ETCD is an etcd executable that gets the same faults.
+prints the figures in docs/benchmark.md. ETCD is an etcd executable that gets the same faults.
 """
 
 from __future__ import annotations

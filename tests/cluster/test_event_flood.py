@@ -1,6 +1,6 @@
 """A client floods a real kube-apiserver (`KUBE_APISERVER`) with Events while others keep writing.
 
-With `-s`, each test prints the figures in docs/space.md.
+With `-s`, each test prints its figures.
 """
 
 from __future__ import annotations

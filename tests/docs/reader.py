@@ -64,6 +64,15 @@ CLIENT=$client PEER=$peer esker --name $name --data-dir $name.esker --initial-cl
   "$@" >>$name.log 2>&1 &
 echo $! >$name.pid
 """,
+    "start-members": 'for name in n1 n2 n3; do start-member $name "$@"; done\n',
+    # The arguments are its directory, client address and peer address. It gets one key.
+    "start-etcd": """
+etcd --name n1 --data-dir $1 --listen-client-urls http://$2 --advertise-client-urls http://$2 \
+  --listen-peer-urls http://$3 --initial-advertise-peer-urls http://$3 \
+  --initial-cluster n1=http://$3 >etcd.log 2>&1 &
+echo $! >etcd.pid
+until etcdctl --endpoints $2 put color red; do sleep 0.2; done
+""",
     # A killed member may stay a zombie, which has no open files.
     "kill-member": """
 pid=$(cat $1.pid); kill -${2:-KILL} $pid
@@ -197,7 +206,6 @@ class Reader:
             "ESKERCTL_ENDPOINTS": client,
             # Other tests can stall a member for longer than the default 5 s.
             "ESKERCTL_COMMAND_TIMEOUT": "60s",
-            "ETCDCTL_API": "3",
             "PYTEST_PLUGINS": "esker.pytest_plugin",
         }
 

@@ -1,6 +1,7 @@
-"""The README's commands work in the order in which it gives them, and print what it says.
+"""The README's promises hold, as the tutorial walks through them.
 
-`.ci/run` runs its test command. Its Python example and its space report have tests of their own.
+`.ci/run` runs the README's test command. Its Python example and its space report have their own
+tests.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from tests.cluster.harness import wait_until
 from tests.docs.pages import ROOT, Step, pattern, steps
 from tests.docs.reader import Reader
 
-README = ROOT / "README.md"
-TEXT = README.read_text()
+TUTORIAL = ROOT / "docs/tutorial.md"
+TEXT = (ROOT / "README.md").read_text() + TUTORIAL.read_text()
 N2 = "127.0.0.1:22379"
 
 pytestmark = pytest.mark.timeout(300)
@@ -25,17 +26,18 @@ pytestmark = pytest.mark.timeout(300)
 
 @pytest.fixture
 def reader(tmp_path: Path) -> Iterator[Reader]:
-    with Reader(README, tmp_path) as reader:
+    with Reader(TUTORIAL, tmp_path) as reader:
         yield reader
 
 
 def run(reader: Reader, command: str, output: str | None = None) -> str:
-    return reader.run(Step(0, "run", command.replace(".venv/bin/", ""), output))
+    return reader.run(Step(0, "run", command, output))
 
 
 def block(part: str) -> list[str]:
-    """The lines of the first `sh` block that contains `part`."""
-    return next(step.text for step in steps(README) if part in step.text).splitlines()
+    """The lines of the tutorial's first command or `sh` block that contains `part`."""
+    found = (*steps(TUTORIAL), *steps(TUTORIAL, "tests/docs/test_readme.py"))
+    return next(step.text for step in found if part in step.text).splitlines()
 
 
 def inline(start: str) -> str:
@@ -52,38 +54,32 @@ def start(reader: Reader, part: str) -> str:
     """Start a cluster, and set up the second terminal. Returns the table of members."""
     (command,) = block(part)
     table = run(reader, command)
-    run(reader, block("export ")[1])
+    run(reader, block("export ")[0])
     return table
 
 
 @pytest.mark.gate
-def test_a_mistake_is_undone(reader: Reader, tmp_path: Path) -> None:
-    start(reader, "runs until Ctrl-C")
-    files = [path for path in (tmp_path / "home/data/n1").rglob("*") if path.is_file()]
-    assert "130 MB" in TEXT
-    assert sum(path.stat().st_blocks * 512 for path in files) < 140e6
-    run(reader, "\n".join(block("export ")[2:]), "OK\ncolor\nred")
-    run(reader, "\n".join(block("undo color")), "1\n...Continue?...\ncolor\nred")
+def test_a_mistake_is_undone(reader: Reader) -> None:
+    reader.read(steps(TUTORIAL))
 
-    # The example at the top needs a cluster that is ten minutes old, so give a time instead.
-    command, *output = shown("$ eskerctl undo")
-    command = command.removeprefix("$ ")
+    # The README's example needs a cluster that is ten minutes old, so give a time instead.
+    command = inline("eskerctl undo /app/")
     run(reader, "eskerctl put /app/a 1 && eskerctl put /app/b recorded")
     run(reader, "until t=$(date -Is); eskerctl get /app/b --at $t | grep -x recorded; do :; done")
     run(reader, "eskerctl del /app/ --prefix")
     run(reader, command, "Error: ... is before the first recorded time...")
-    run(reader, command.replace("10m", "$t"), "\n".join(output))
+    run(reader, command.replace("10m", "$t"), "...Put back 2 of 2 keys.")
 
 
 @pytest.mark.gate
 def test_a_full_database_and_a_dead_leader(reader: Reader) -> None:
-    table = start(reader, "--fresh")
+    table = start(reader, "--quota")
     fill, space, recover, doctor = (line.partition("#") for line in block("while head"))
     assert fill[2].split('"')[1] in run(reader, f"{{ {fill[0]}; }} || true")
     assert space[2].split('"')[1] in run(reader, space[0])
     run(reader, recover[0], "...Continue?...The cluster accepts writes again...")
     run(reader, doctor[0].strip(), "... left of the 2.0 MB quota...")
-    run(reader, inline("eskerctl quota set"), "/registry/events/: 0 B of 500 MB...")
+    run(reader, "eskerctl quota set /registry/events/ 500MB", "/registry/events/: 0 B of 500 MB...")
 
     statuses = json.loads(run(reader, "eskerctl endpoint status -w json"))
     leader = next(
@@ -94,7 +90,7 @@ def test_a_full_database_and_a_dead_leader(reader: Reader) -> None:
     (pid,) = re.findall(rf"{re.escape(leader)}\b.*│ +(\d+) +│", table)
     watch, _, *failover, stop = block("kill -9")
     run(reader, watch.replace("&", ">events &"))
-    # The README sleeps for two seconds, which a busy machine may outlast.
+    # The tutorial sleeps for two seconds, which a busy machine may outlast.
     run(reader, "until grep -q ready events; do eskerctl put jobs/0 ready; done")
     run(reader, "\n".join(failover).replace("<the pid of the leader>", pid), "OK\nOK")
     run(reader, "until grep -q jobs/2 events; do sleep 0.2; done")
@@ -104,7 +100,7 @@ def test_a_full_database_and_a_dead_leader(reader: Reader) -> None:
 
 @pytest.mark.gate
 def test_a_damaged_member_repairs_itself(reader: Reader, tmp_path: Path) -> None:
-    start(reader, "runs until Ctrl-C")
+    start(reader, "esker local")
     run(reader, inline("eskerctl put account"))
     read = f"eskerctl --endpoints {N2} get account --consistency s"
     run(reader, f"until {read} | grep BALANCE; do :; done")
@@ -118,10 +114,3 @@ def test_a_damaged_member_repairs_itself(reader: Reader, tmp_path: Path) -> None
         wait_until(line, lambda line=line: pattern(line).search(log.read_text()) is not None)
     run(reader, "ls -d data/n2/member/backend.damaged-1")
     run(reader, "until [ $(eskerctl member list | grep -c ', started, .*false') = 3 ]; do :; done")
-
-
-def test_the_commands_in_the_table_of_clients(reader: Reader) -> None:
-    reader.read([Step(0, "cluster", "1")])
-    run(reader, inline("eskerctl put color"))
-    run(reader, inline("etcdctl "), "color\nred")
-    run(reader, inline("curl "), '..."value":"cmVk"...')

@@ -187,7 +187,7 @@ def release(installed: Release) -> Iterator[Release]:
 
 
 def test_history_max_deletes_old_releases(kubeadm: Kubeadm) -> None:
-    """That is the advice of `eskerctl space` in the README."""
+    """That is the advice of `eskerctl space` in docs/space.md."""
     upgrade = "helm upgrade --install empty ./empty"
     secrets = "secrets -l owner=helm,name=empty"
     kubeadm.shell("helm create empty && rm -r empty/templates")

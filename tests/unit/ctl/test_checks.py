@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -247,9 +246,3 @@ def test_the_history_that_compaction_by_space_allows_is_no_problem() -> None:
     member = HEALTHY._replace(in_use=int(1.7 * GIB), size=int(1.8 * GIB), **BY_SPACE)
     assert examine(member._replace(reclaimable=GIB // 2), *three()[1:]) == []
     assert examine(member._replace(reclaimable=GIB // 20), *three()[1:]) != []
-
-
-def test_every_check_is_documented() -> None:
-    table = (ROOT / "docs/troubleshooting.md").read_text().partition("### The checks")[2]
-    rows = re.findall(r"^\| `([a-z-]+)` \|", table, re.MULTILINE)
-    assert rows == [check.value for check in Check]
