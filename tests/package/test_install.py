@@ -220,6 +220,7 @@ def test_the_client_works_alone(client_archives: Path, tmp_path: Path) -> None:
     program = "import esker; reveal_type(esker.connect_blocking().get('color'))"
     assert "KeyValue | None" in run(*mypy, program, cwd=tmp_path)
     for program, advice in {
+        "import esker; esker.serve": "need the full package",
         "import esker.testing": "need the full package",
         "from esker import testing": "need the full package",
         "import esker; esker.client.discover('example.com', '')": r"needs .*esker-client\[dns\]",
