@@ -5,11 +5,15 @@
 
 Each module builds on those below it:
 
-    blocking, background           the same client for code without asyncio
+    blocking, twins, background    the same client for code without asyncio
     client, op                     the methods that most programs need
-    locks, claims                  locks and elections
+    queues, backlog                job queues
+    mirrors, updates, leading      local copies; read-modify-write; campaigning in the background
+    locks, claims, ticks           locks, semaphores and elections; a holder's schedule
+    receipts, batches              writes that are applied exactly once; sharing them between calls
     leases, watch, ranges          what else takes more than one call
     channel, retry, fence          any RPC, with failover, the one retry policy, and a lock's guard
+    namespace                      a prefix for all keys
     pool, history                  connections and tokens, by endpoint; noticing a restore
     shared                         the streams that watches, and lease renewals, share
     connection, codec, tls         gRPC on the wire
@@ -28,7 +32,10 @@ from esker.client.blocking import (
     BlockingClient,
     BlockingLease,
     BlockingLock,
+    BlockingMirror,
+    BlockingQueue,
     BlockingRange,
+    BlockingTick,
     BlockingWatch,
 )
 from esker.client.channel import Call
@@ -43,6 +50,7 @@ from esker.client.errors import (
     FutureRevision,
     InvalidSettings,
     InvalidToken,
+    JobLost,
     LeaseLost,
     LeaseNotFound,
     LockBusy,
@@ -54,6 +62,7 @@ from esker.client.errors import (
     OutcomeUnknown,
     PermissionDenied,
     PrefixQuotaExceeded,
+    QueueEmpty,
     Rejected,
     RequestTooLarge,
     Restored,
@@ -69,11 +78,15 @@ from esker.client.errors import (
     UserExists,
     UserNotFound,
 )
+from esker.client.leading import Candidate
 from esker.client.leases import Lease
 from esker.client.locks import Lock
+from esker.client.mirrors import Mirror, Snapshot
 from esker.client.op import TxnResult
+from esker.client.queues import Job, Queue
 from esker.client.ranges import Range
 from esker.client.settings import Settings
+from esker.client.ticks import Tick
 from esker.client.watch import Watch
 from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.node.api import messages, rpcs
@@ -85,9 +98,13 @@ __all__ = [
     "BlockingClient",
     "BlockingLease",
     "BlockingLock",
+    "BlockingMirror",
+    "BlockingQueue",
     "BlockingRange",
+    "BlockingTick",
     "BlockingWatch",
     "Call",
+    "Candidate",
     "Client",
     "Compacted",
     "Corrupt",
@@ -97,6 +114,8 @@ __all__ = [
     "FutureRevision",
     "InvalidSettings",
     "InvalidToken",
+    "Job",
+    "JobLost",
     "KeyValue",
     "Lease",
     "LeaseLost",
@@ -106,11 +125,14 @@ __all__ = [
     "LockLost",
     "LoginRequired",
     "MemberNotFound",
+    "Mirror",
     "NoLeader",
     "NoSpace",
     "OutcomeUnknown",
     "PermissionDenied",
     "PrefixQuotaExceeded",
+    "Queue",
+    "QueueEmpty",
     "Range",
     "Rejected",
     "RequestTooLarge",
@@ -119,6 +141,8 @@ __all__ = [
     "RoleNotFound",
     "RootRoleMissing",
     "Settings",
+    "Snapshot",
+    "Tick",
     "TooManyRequests",
     "TxnResult",
     "Unavailable",

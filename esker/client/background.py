@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from queue import Empty, SimpleQueue
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary, finalize
@@ -20,8 +21,12 @@ from esker.client.errors import Error
 
 Result = TypeVar("Result")
 
+_THREAD_NAME = "esker.client"
 _WAKE_SECONDS = 0.5
 """Python would not notice a Ctrl-C that arrives just before an endless wait."""
+
+interrupt: ContextVar[Callable[[], None]] = ContextVar("esker.interrupt", default=lambda: None)
+"""Called while a thread waits for a result. What it raises ends the wait, as Ctrl-C would."""
 
 
 class _Thread:
@@ -29,7 +34,7 @@ class _Thread:
 
     def __init__(self) -> None:
         self.loop = loop = asyncio.new_event_loop()
-        threading.Thread(target=_run, args=[loop], name="esker.client", daemon=True).start()
+        threading.Thread(target=_run, args=[loop], name=_THREAD_NAME, daemon=True).start()
         finalize(self, loop.call_soon_threadsafe, loop.stop).atexit = False
 
 
@@ -73,10 +78,13 @@ class Job(Generic[Result]):
         """The loop's thread survives neither a fork nor the start of the interpreter's exit."""
         return os.getpid() == self._pid and not sys.is_finalizing()
 
-    def wait(self, until: Callable[[], object] = lambda: False) -> None:
+    def wait(self, until: Callable[[], object] = lambda: False, *, is_firm: bool = False) -> None:
         while not (self.is_done or until()):
             with suppress(Empty):
                 self._wakeups.get(timeout=_WAKE_SECONDS)
+                continue
+            if not is_firm:
+                interrupt.get()()
 
     def result(self) -> Result:
         self.wait()
@@ -118,6 +126,8 @@ class Runner:
     ) -> Job[Result]:
         if sys.is_finalizing():
             raise Error("a client cannot be used while the interpreter exits")
+        if threading.current_thread().name == _THREAD_NAME:
+            raise Error("a function that the client calls, such as `change`, must not call it")
         return Job(self.loop, work, wakeups)
 
     def run(self, work: Callable[[], Awaitable[Result]]) -> Result:

@@ -7,35 +7,34 @@ knows about the protocol; each method only carries a call over to that loop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    contextmanager,
-    nullcontext,
-)
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, suppress
+from contextvars import copy_context
 from copy import copy
 from functools import wraps
-from queue import SimpleQueue
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from threading import Thread
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 
-from esker.client.background import Job, Runner
+from esker.client.background import Runner, interrupt
 from esker.client.channel import Call
 from esker.client.client import Client
-from esker.client.errors import LeaseNotFound
+from esker.client.leading import Candidate
 from esker.client.leases import Lease
 from esker.client.locks import Lock
+from esker.client.mirrors import Copy, Snapshot
 from esker.client.op import Data
+from esker.client.queues import Queue
 from esker.client.ranges import Range
 from esker.client.settings import Options, Settings
+from esker.client.ticks import Tick
+from esker.client.twins import Twin, calling, entered, holding, passing, wrapping
 from esker.client.watch import Watch
 from esker.mvcc.kv import Event, KeyValue
 from esker.node.api.messages import RangeResponse, WatchResponse
 from esker.node.api.rpcs import Rpc
 
 P = ParamSpec("P")
-Result = TypeVar("Result")
-Wrapper = TypeVar("Wrapper")
+Value = TypeVar("Value")
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
@@ -43,11 +42,8 @@ _EVENTS_PER_TRIP = 100
 """A trip to the loop's thread costs as much as ten events."""
 
 
-class BlockingRange:
+class BlockingRange(Twin[Range]):
     """A `Range` to iterate with `for`."""
-
-    def __init__(self, runner: Runner, inner: Range) -> None:
-        self._runner, self._inner = runner, inner
 
     @property
     def revision(self) -> int:
@@ -61,20 +57,21 @@ class BlockingRange:
         return self._runner.iterate(self._inner.pages())
 
 
-class BlockingWatch:
-    """A `Watch` to iterate with `for`, and to end with `with`.
+class BlockingWatch(Twin[Watch]):
+    """A `Watch` to iterate with `for`, and to end with `with` or `close`.
 
     Without a `start_revision`, creating it waits until a member has confirmed it.
     """
-
-    def __init__(self, runner: Runner, inner: Watch) -> None:
-        self._runner, self._inner = runner, inner
 
     def __enter__(self) -> Self:
         self._runner.run(self._inner.__aenter__)
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End the watch. Any thread may do this, which ends the iteration."""
         self._runner.run(self._inner.aclose)
 
     def __iter__(self) -> Self:
@@ -96,11 +93,8 @@ class BlockingWatch:
         self._runner.loop.call_soon_threadsafe(self._inner.request_progress)
 
 
-class BlockingCall(Generic[Request, Response]):
+class BlockingCall(Twin[Call[Request, Response]], Generic[Request, Response]):
     """A `Call` to iterate with `for`."""
-
-    def __init__(self, runner: Runner, inner: Call[Request, Response]) -> None:
-        self._runner, self._inner = runner, inner
 
     def __enter__(self) -> Self:
         return self
@@ -124,106 +118,84 @@ class BlockingCall(Generic[Request, Response]):
         self._runner.loop.call_soon_threadsafe(self._inner.close)
 
 
-class BlockingLease:
+class BlockingMirror(Copy[Value]):
+    """A `Mirror` that is loaded when it is created. `with` or `close` ends it."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop following the cluster. The last content stays readable."""
+        self._runner.run(self._stop)
+
+    def reach(self, revision: int) -> None:
+        if self.revision < revision:
+            self._runner.run(lambda: self._reach(revision))
+
+    def changes(self) -> Iterator[Snapshot[Value]]:
+        self._reading()
+        return self._runner.iterate(self._changes())
+
+
+class BlockingLease(Twin[Lease]):
     """A `Lease` in a `with` block.
 
     A thread cannot be interrupted, so the block runs on if the lease is lost, and raises LeaseLost
     when it ends. Call `check` between the steps of long work.
     """
 
-    def __init__(self, _runner: Runner, inner: Lease, holder: Job[None]) -> None:
+    def __init__(self, runner: Runner, inner: Lease) -> None:
+        super().__init__(runner, inner)
         self.id, self.ttl = inner.id, inner.ttl
-        self._inner, self._holder = inner, holder
 
-    def check(self) -> None:
-        self._inner.check()
-
-    def wait(self) -> None:
-        """Block until the lease is lost, and then raise LeaseLost."""
-        self.check()
-        self._holder.result()
+    check = passing(Lease.check)
+    wait = calling(Lease.wait)
 
 
-class BlockingLock:
+class BlockingTick(Twin[Tick]):
+    """A `Tick` of a `BlockingLock`."""
+
+    def __init__(self, runner: Runner, inner: Tick) -> None:
+        super().__init__(runner, inner)
+        self.id, self.time = inner.id, inner.time
+
+    commit = calling(Tick.commit)
+
+
+class BlockingLock(Twin[Lock]):
     """A `Lock` in a `with` block. If it is lost, the block's next write raises LockLost, as do
     `check` and the end of the block.
     """
 
-    def __init__(self, runner: Runner, inner: Lock, holder: Job[None]) -> None:
+    def __init__(self, runner: Runner, inner: Lock) -> None:
+        super().__init__(runner, inner)
         self.key, self.revision, self.held = inner.key, inner.revision, inner.held
         self.acquired_revision = inner.acquired_revision
-        self.lease = BlockingLease(runner, inner.lease, holder)
-        self._runner, self._inner = runner, inner
+        self.lease = BlockingLease(runner, inner.lease)
 
-    def check(self) -> None:
-        self.lease.check()
-
-    def wait(self) -> None:
-        """Block until the lock is lost, and then raise LockLost."""
-        self.lease.wait()
-
-    def proclaim(self, value: Data) -> None:
-        self._runner.run(lambda: self._inner.proclaim(value))
+    check = passing(Lock.check)
+    wait = calling(Lock.wait)
+    proclaim = calling(Lock.proclaim)
+    ticks = wrapping(
+        Lock.ticks,
+        lambda runner, ticks: (BlockingTick(runner, each) for each in runner.iterate(ticks)),
+    )
 
 
-@contextmanager
-def _entered(
-    runner: Runner, manager: AbstractAsyncContextManager[Result]
-) -> Iterator[tuple[Result, Job[None]]]:
-    """Keep an `async with` block open in a job. Yield the block's value, and that job."""
-    values: list[Result] = []
-    missing: list[LeaseNotFound] = []
-    leave = asyncio.Event()
-    wakeups: SimpleQueue[None] = SimpleQueue()
+class BlockingQueue(Twin[Queue]):
+    """A `Queue` without `async` and `await`. A `Job` is the same in both."""
 
-    async def hold() -> None:
-        async with manager as value:
-            values.append(value)
-            wakeups.put(None)
-            await leave.wait()
-            if missing:
-                raise missing[0]  # If the block's own lease is the one, this becomes LeaseLost.
+    @property
+    def dead(self) -> BlockingQueue:
+        return BlockingQueue(self._runner, self._inner.dead)
 
-    holder = runner.start(hold, wakeups)
-    try:
-        holder.wait(until=lambda: values)
-        if not values:
-            holder.result()  # This raises the reason.
-        try:
-            yield values[0], holder
-        except LeaseNotFound as error:
-            missing.append(error)
-    finally:
-        if holder.is_alive:
-            runner.loop.call_soon_threadsafe(leave.set)
-            if not values:
-                holder.cancel()
-            holder.wait()
-    if holder.is_alive:
-        holder.result()
-
-
-# Each of these turns a method of Client into one of BlockingClient, with the same signature.
-
-
-def _calling(
-    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, Result]],
-) -> Callable[Concatenate[BlockingClient, P], Result]:
-    @wraps(method)
-    def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Result:
-        return self._runner.run(lambda: method(self._client, *args, **kwargs))
-
-    return twin
-
-
-def _iterating(
-    method: Callable[Concatenate[Client, P], Result], wrap: Callable[[Runner, Result], Wrapper]
-) -> Callable[Concatenate[BlockingClient, P], Wrapper]:
-    @wraps(method)
-    def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Wrapper:
-        return wrap(self._runner, method(self._client, *args, **kwargs))
-
-    return twin
+    count = calling(Queue.count)
+    put = calling(Queue.put)
+    put_op = passing(Queue.put_op)
+    take = holding(Queue.take, lambda _runner, job: job)
 
 
 def _watching(
@@ -232,7 +204,7 @@ def _watching(
     @wraps(method)
     def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch:
         async def start() -> Watch:
-            watch = method(self._client, *args, **kwargs)
+            watch = method(self._inner, *args, **kwargs)
             if watch._starting:
                 await asyncio.wait([watch._starting])  # The first read raises its error.
             return watch
@@ -242,31 +214,38 @@ def _watching(
     return twin
 
 
-def _holding(
-    method: Callable[Concatenate[Client, P], AbstractAsyncContextManager[Result]],
-    wrap: Callable[[Runner, Result, Job[None]], Wrapper],
-) -> Callable[Concatenate[BlockingClient, P], AbstractContextManager[Wrapper]]:
-    @wraps(method)
-    @contextmanager
-    def twin(self: BlockingClient, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Wrapper]:
-        with (
-            _entered(self._runner, method(self._client, *args, **kwargs)) as (value, holder),
-            # The lock was entered in the context of its job, which is not the caller's.
-            value._fenced() if isinstance(value, Lock) else nullcontext(),
-        ):
-            yield wrap(self._runner, value, holder)
+async def _lead_in_thread(work: Callable[[BlockingLock], object], lock: BlockingLock) -> None:
+    """A thread cannot be canceled. Instead, its calls to the client raise LockLost."""
+    loop, lease = asyncio.get_running_loop(), lock._inner.lease
+    ended: asyncio.Future[BaseException | None] = loop.create_future()
 
-    return twin
+    def run() -> None:
+        interrupt.set(lease.check)
+        failure = None
+        try:
+            work(lock)
+        except BaseException as error:
+            failure = error
+        loop.call_soon_threadsafe(ended.set_result, failure)
+
+    Thread(target=copy_context().run, args=[run], name="esker.leading", daemon=True).start()
+    while not ended.done():
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait([ended])
+            break
+        lease._lose("this process is stepping down")
+    if failure := ended.result():
+        raise failure if isinstance(failure, Exception) else RuntimeError(repr(failure))
 
 
-class BlockingClient:
+class BlockingClient(Twin[Client]):
     """A `Client` without `async` and `await`, from `connect_blocking`.
 
     Threads can share it, and the child of a fork can use it.
     """
 
     def __init__(self, client: Client) -> None:
-        self._client, self._runner = client, Runner()
+        super().__init__(Runner(), client)
 
     def __enter__(self) -> Self:
         return self
@@ -276,21 +255,21 @@ class BlockingClient:
 
     @property
     def settings(self) -> Settings:
-        return self._client.settings
+        return self._inner.settings
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        return self._client.endpoints
+        return self._inner.endpoints
 
     def with_options(self, **options: Unpack[Options]) -> BlockingClient:
-        return self._view(self._client.with_options(**options))
+        return self._view(self._inner.with_options(**options))
 
     def at(self, endpoint: str) -> BlockingClient:
-        return self._view(self._client.at(endpoint))
+        return self._view(self._inner.at(endpoint))
 
     def _view(self, client: Client) -> BlockingClient:
         view = copy(self)
-        view._client = client
+        view._inner = client
         return view
 
     def call(
@@ -300,24 +279,68 @@ class BlockingClient:
         *,
         idempotent: bool = False,
     ) -> Response:
-        return self._runner.run(lambda: self._client.call(rpc, request, idempotent=idempotent))
+        return self._runner.run(lambda: self._inner.call(rpc, request, idempotent=idempotent))
 
     def open(
         self, rpc: Rpc[Request, Response], request: Request | None = None
     ) -> BlockingCall[Request, Response]:
-        return BlockingCall(self._runner, self._runner.run(lambda: self._client.open(rpc, request)))
+        return BlockingCall(self._runner, self._runner.run(lambda: self._inner.open(rpc, request)))
 
-    close = _calling(Client.close)
-    get = _calling(Client.get)
-    count = _calling(Client.count)
-    put = _calling(Client.put)
-    delete = _calling(Client.delete)
-    txn = _calling(Client.txn)
-    leader = _calling(Client.leader)
-    range = _iterating(Client.range, BlockingRange)
-    scan = _iterating(Client.scan, BlockingRange)
+    @overload
+    def mirror(
+        self, key: Data, end: Data | None = None, *, prefix: bool = False
+    ) -> BlockingMirror[bytes]: ...
+
+    @overload
+    def mirror(
+        self,
+        key: Data,
+        end: Data | None = None,
+        *,
+        prefix: bool = False,
+        decode: Callable[[bytes], Value],
+    ) -> BlockingMirror[Value]: ...
+
+    def mirror(
+        self,
+        key: Data,
+        end: Data | None = None,
+        *,
+        prefix: bool = False,
+        decode: Callable[[bytes], Any] = bytes,
+    ) -> BlockingMirror[Any]:
+        mirror = BlockingMirror(self._inner, key, end, prefix, decode)
+        mirror._runner.run(mirror._start)
+        return mirror
+
+    def leading(
+        self, name: Data, value: Data, work: Callable[[BlockingLock], object], *, ttl: int = 10
+    ) -> AbstractContextManager[Candidate]:
+        """Like `Client.leading`, with `work` in a thread. To stop that, its calls to the client
+        raise LockLost, so it should wait in those, or `check` the lock.
+        """
+        runner = self._runner
+
+        async def adapted(lock: Lock) -> None:
+            await _lead_in_thread(work, BlockingLock(runner, lock))
+
+        return entered(runner, self._inner.leading(name, value, adapted, ttl=ttl))
+
+    close = calling(Client.close)
+    get = calling(Client.get)
+    count = calling(Client.count)
+    put = calling(Client.put)
+    delete = calling(Client.delete)
+    txn = calling(Client.txn)
+    update = calling(Client.update)
+    add = calling(Client.add)
+    compact = calling(Client.compact)
+    leader = calling(Client.leader)
+    range = wrapping(Client.range, BlockingRange)
+    scan = wrapping(Client.scan, BlockingRange)
     watch = _watching(Client.watch)
-    observe = _iterating(Client.observe, Runner.iterate)
-    lease = _holding(Client.lease, BlockingLease)
-    lock = _holding(Client.lock, BlockingLock)
-    campaign = _holding(Client.campaign, BlockingLock)
+    observe = wrapping(Client.observe, Runner.iterate)
+    queue = wrapping(Client.queue, BlockingQueue)
+    lease = holding(Client.lease, BlockingLease)
+    lock = holding(Client.lock, BlockingLock)
+    campaign = holding(Client.campaign, BlockingLock)

@@ -22,6 +22,8 @@ from esker.client.errors import (
     Unavailable,
     error_of_cancellation,
 )
+from esker.client.namespace import qualified, relative
+from esker.client.op import to_bytes
 from esker.client.pool import Link, Pool, timed_out
 from esker.client.retry import Retries, is_read
 from esker.client.settings import Options, Settings, parse_endpoints
@@ -50,9 +52,9 @@ class Call(Generic[Request, Response]):
     Nothing is retried once the call is open. A `with` block closes it.
     """
 
-    def __init__(self, rpc: Rpc[Request, Response], stream: Stream, pool: Pool) -> None:
+    def __init__(self, rpc: Rpc[Request, Response], stream: Stream, channel: Channel) -> None:
         self._rpc, self._stream = rpc, stream
-        self._pool = pool  # Dropping it would close the connection.
+        self._channel = channel  # Dropping it would close the connection.
         self._received: deque[bytes] = deque()
 
     def __enter__(self) -> Self:
@@ -94,14 +96,14 @@ class Call(Generic[Request, Response]):
         return self._decode(self._received.popleft()) if self._received else None
 
     def _decode(self, data: bytes) -> Response:
-        response = decode(self._rpc.response, data)
+        response = self._channel._decode(self._rpc, data)
         if isinstance(response, WatchResponse) and response.canceled:
             raise error_of_cancellation(response)
         return response
 
     def send(self, request: Request) -> None:
         """Send another request on a bidirectional stream."""
-        self._stream.send(encode(request), end=False)
+        self._stream.send(self._channel._encode(self._rpc, request), end=False)
 
     def close(self) -> None:
         """Cancel the call, unless it has ended."""
@@ -133,6 +135,7 @@ class Channel:
             raise InvalidSettings("no available endpoints")
         if settings.has_tls_files:
             make_context(settings, "h2")  # Report a bad file now, instead of as a failed call.
+        self._namespace = to_bytes(settings.namespace)
         self._pool = Pool(settings)
         self._history = self._pool.histories[self.endpoints]
         self._connect_timeout: float | None = None
@@ -199,10 +202,9 @@ class Channel:
         locks: Sequence[fence.Held] = (),
     ) -> Response:
         """Like `call`, but fenced by `locks`, whichever blocks the caller is in."""
-        data, needs_leader = self._encode(rpc, request), _needs_leader(rpc, request)
-        sent: Rpc[Any, Any] = rpc
-        if locks:
-            sent, data = rpcs.TXN, self._encode(rpcs.TXN, fence.guard(request, locks))
+        sent: Rpc[Any, Any] = rpcs.TXN if locks else rpc
+        data = self._encode(sent, fence.guard(request, locks) if locks else request)
+        needs_leader = _needs_leader(rpc, request)
         started, retries = time.monotonic(), None
         if starting_watches and needs_leader and not is_read(rpc, request):
             await self._wait_for_watches()
@@ -219,7 +221,7 @@ class Channel:
                 if locks:
                     fence.check(locks)
                 received = await self._attempt(endpoint, send, needs_leader=needs_leader)
-                result = decode(sent.response, received)
+                result = self._decode(sent, received)
                 response: Response = fence.unwrap(request, locks, result) if locks else result
             except Error as error:
                 is_write = not is_read(rpc, request)
@@ -251,7 +253,7 @@ class Channel:
         data, needs_leader = self._encode(rpc, request), _needs_leader(rpc, request)
 
         async def begin(link: Link) -> Call[Request, Response]:
-            call = Call(rpc, link.start(rpc, needs_leader=needs_leader), self._pool)
+            call = Call(rpc, link.start(rpc, needs_leader=needs_leader), self)
             try:
                 await call._begin(data, self.settings.timeout)
             except BaseException:
@@ -288,10 +290,10 @@ class Channel:
                 link.verified.add(self._history)
 
     async def _read(self, link: Link, request: RangeRequest) -> RangeResponse:
-        data, timeout = encode(request), self.settings.timeout
+        data, timeout = self._encode(rpcs.RANGE, request), self.settings.timeout
         try:
             response = await link.exchange(rpcs.RANGE, data, timeout, needs_leader=True)
-            return decode(RangeResponse, response)
+            return self._decode(rpcs.RANGE, response)
         except Error as error:
             error.maybe_applied = False  # The call that this read precedes was not sent.
             raise
@@ -336,11 +338,18 @@ class Channel:
         if not isinstance(request, rpc.request):
             given = type(request).__name__
             raise TypeError(f"{rpc.name} takes a {rpc.request.__name__}, not a {given}")
-        data, limit = encode(request), self.settings.max_request_bytes
+        data, limit = encode(self._qualified(rpc, request)), self.settings.max_request_bytes
         if 0 < limit < len(data):
             text = f"the request is larger than --max-request-bytes ({len(data)} vs. {limit})"
             raise RequestTooLarge(text, status.RESOURCE_EXHAUSTED)
         return data
+
+    def _qualified(self, rpc: Rpc[Any, Any], message: Request) -> Request:
+        return qualified(self._namespace, rpc, message) if self._namespace else message
+
+    def _decode(self, rpc: Rpc[Any, Response], data: bytes) -> Response:
+        response = decode(rpc.response, data)
+        return relative(self._namespace, rpc, response) if self._namespace else response
 
 
 def _needs_leader(rpc: Rpc[Any, Any], request: object) -> bool:

@@ -25,7 +25,7 @@ from esker.client.ranges import Range
 from esker.client.watch import Watch
 from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
 from esker.node.api import rpcs
-from esker.node.api.messages import LeaderResponse, RangeResponse, WatchCreateRequest
+from esker.node.api.messages import LeaderResponse, RangeRequest, RangeResponse, WatchCreateRequest
 
 _GRANTED_ID = re.compile(rb"[0-9a-f]{15,16}")
 
@@ -40,33 +40,43 @@ def is_claim(name: bytes, pair: KeyValue) -> bool:
     return bool(pair.lease and (pair.key == key_of(name, pair.lease) or has_moved))
 
 
-async def find_claim(channel: Channel, name: bytes, *, before: int = 0) -> RangeResponse:
-    """Return a response with the oldest claim, or the newest one from `before` a revision.
-
-    It has no pair if there is none.
-    """
-    everything = op.get(name + b"/", prefix=True)
-    nearest = replace(
-        everything,
-        limit=1,
+def nearest(name: bytes, count: int, *, newest: bool, before: int = 0) -> RangeRequest:
+    """Read the `count` oldest or newest keys under a name. `claims_in` takes the response."""
+    # The values are read too, because etcd 3.7 omits the lease without them.
+    return replace(
+        op.get(name + b"/", prefix=True),
+        limit=count,
         sort_target=SortTarget.CREATE,
-        sort_order=SortOrder.DESCEND if before else SortOrder.ASCEND,
+        sort_order=SortOrder.DESCEND if newest else SortOrder.ASCEND,
         max_create_revision=max(0, before - 1),
     )
+
+
+async def claims_in(
+    channel: Channel, name: bytes, found: RangeResponse, count: int, *, before: int = 0
+) -> list[KeyValue]:
+    """Return the `count` oldest claims, or the newest ones from `before` a revision.
+
+    If other keys have crowded them out of `found`, all keys are read. Raises Compacted.
+    """
+
+    def is_wanted(pair: KeyValue) -> bool:
+        return is_claim(name, pair) and not 0 < before <= pair.create_revision
+
+    claims = list(filter(is_wanted, found.kvs))
+    if found.more and len(claims) < count:
+        everything = replace(op.get(name + b"/", prefix=True), revision=found.revision)
+        claims = [pair async for pair in Range(channel, everything) if is_wanted(pair)]
+        claims.sort(key=attrgetter("create_revision"), reverse=bool(before))
+    return claims[:count]
+
+
+async def find_leader(channel: Channel, name: bytes) -> RangeResponse:
+    """Return a response with the oldest claim. It has no pair if there is none."""
     while True:
-        found = await channel.call(rpcs.RANGE, nearest)
-        if not found.kvs or is_claim(name, found.kvs[0]):
-            return found
-        # The values are read too, because etcd 3.7 omits the lease without them.
-        pairs = Range(channel, replace(everything, revision=found.revision))
+        found = await channel.call(rpcs.RANGE, nearest(name, 1, newest=False))
         with suppress(Compacted):
-            claims = [
-                pair
-                async for pair in pairs
-                if is_claim(name, pair) and not 0 < before <= pair.create_revision
-            ]
-            claims.sort(key=attrgetter("create_revision"), reverse=bool(before))
-            return replace(found, kvs=claims[:1])
+            return replace(found, kvs=await claims_in(channel, name, found, 1))
 
 
 async def follow_leaders(channel: Channel, name: bytes) -> AsyncIterator[LeaderResponse]:
@@ -76,7 +86,7 @@ async def follow_leaders(channel: Channel, name: bytes) -> AsyncIterator[LeaderR
     """
     channel, last = channel.with_options(retry_timeout=None), None
     while True:
-        found = await find_claim(channel, name)
+        found = await find_leader(channel, name)
         leader = found.kvs[0] if found.kvs else None
         keys = op.key_range(leader.key) if leader else op.key_range(name + b"/", prefix=True)
         # Create it before the caller gets control, so that it belongs to the history that was read.

@@ -1,23 +1,30 @@
-"""The asyncio client: keys, transactions, watches, leases, locks and elections."""
+"""The asyncio client: keys, transactions, watches and leases, and the recipes built on them."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Literal, TypeVar, get_args, overload
 
 from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.channel import Channel
-from esker.client.claims import find_claim, follow_leaders
+from esker.client.claims import find_leader, follow_leaders
+from esker.client.errors import Compacted
+from esker.client.leading import Candidate, Work, lead
 from esker.client.leases import Lease, hold_lease
 from esker.client.locks import Lock, hold_lock
+from esker.client.mirrors import Mirror
 from esker.client.op import Data, HasId, Operation, TxnResult, key_range, to_bytes
+from esker.client.queues import Queue
 from esker.client.ranges import Range
+from esker.client.updates import Change, Updates, adding
 from esker.client.watch import Watch
-from esker.mvcc.kv import KeyValue
+from esker.mvcc.kv import KeyValue, SortOrder, SortTarget
 from esker.node.api import rpcs
 from esker.node.api.messages import (
+    CompactionRequest,
     Compare,
     DeleteRangeResponse,
     LeaderResponse,
@@ -25,6 +32,11 @@ from esker.node.api.messages import (
     RangeRequest,
     WatchCreateRequest,
 )
+
+Value = TypeVar("Value")
+Order = Literal["key", "version", "create_revision", "mod_revision", "value"]
+
+_SORT_TARGETS = dict(zip(get_args(Order), SortTarget, strict=True))
 
 
 class Client(Channel):
@@ -55,24 +67,42 @@ class Client(Channel):
         end: Data | None = None,
         *,
         prefix: bool = False,
+        limit: int = 0,
+        order: Order = "key",
+        reverse: bool = False,
         revision: int = 0,
         keys_only: bool = False,
         serializable: bool = False,
     ) -> Range:
         """Return an iterator over the keys in [key, end), or over those with a prefix.
 
-        The range may have any size: it is read in pages, all at one revision. With `keys_only`, the
-        values are left empty. The other arguments are as for `get`.
+        In key order, the range may have any size: it is read in pages, all at one revision.
+
+        Args:
+            key: The start of the range, or the prefix.
+            end: The end of the range, which is not part of it.
+            prefix: Read all keys that start with `key`.
+            limit: Stop after this many. 0 means no limit.
+            order: The attribute of `KeyValue` to sort by. For any but the key, the member reads the
+                whole range, and responds in one piece.
+            reverse: Sort in descending order.
+            revision: As for `get`.
+            keys_only: Leave the values empty.
+            serializable: As for `get`.
         """
-        request = _many(key, end, prefix)
+        if order not in _SORT_TARGETS:
+            raise ValueError(f"`order` must be one of {', '.join(_SORT_TARGETS)}, not {order!r}")
+        request = replace(_many(key, end, prefix), limit=limit, sort_target=_SORT_TARGETS[order])
+        if reverse or order != "key":
+            request.sort_order = SortOrder.DESCEND if reverse else SortOrder.ASCEND
         return self.scan(
             replace(request, revision=revision, keys_only=keys_only, serializable=serializable)
         )
 
     def scan(self, request: RangeRequest) -> Range:
-        """Like `range`, for a request that may have revision filters, but no limit or order."""
-        if request.limit or request.sort_order or request.sort_target or request.count_only:
-            raise ValueError("a request with a limit, an order or count_only is not read in pages")
+        """Like `range`, for a request that may have revision filters."""
+        if request.count_only or request.limit < 0:
+            raise ValueError("a range cannot have `count_only`, or a negative `limit`")
         return Range(self, request)
 
     async def count(self, key: Data, end: Data | None = None, *, prefix: bool = False) -> int:
@@ -125,6 +155,38 @@ class Client(Channel):
         request = op.txn(when=when, then=then, otherwise=otherwise)
         return TxnResult.of(await self.call(rpcs.TXN, request, idempotent=idempotent))
 
+    async def update(self, key: Data, change: Change) -> bytes:
+        """Replace a key's value with `change(old)`, atomically, and return the new value.
+
+        If this returns, the change was applied exactly once, even if a response was lost. It raises
+        OutcomeUnknown only if the cluster then stays unavailable for `retry_timeout`, or is
+        restored. The key keeps its lease. An unchanged value is not written again.
+
+        Args:
+            key: The key.
+            change: A function of the old value, which is None if the key does not exist. It may run
+                several times, so it must be quick and have no side effects. If it raises, nothing
+                is written, and the exception is passed on.
+        """
+        value: bytes = await Updates.submit(self, to_bytes(key), change)
+        return value
+
+    async def add(self, key: Data, amount: int = 1) -> int:
+        """`update` a counter, which is stored as decimal text and starts at 0. Return its value."""
+        return int(await self.update(key, adding(to_bytes(key), amount)))
+
+    async def compact(self, revision: int = 0, *, physical: bool = False) -> int:
+        """Discard the history before `revision`, or all of it, and return that revision.
+
+        This affects the whole cluster, whatever the namespace. With `physical`, wait until the
+        member has freed the space. It is no error if that history is gone already.
+        """
+        now = RangeRequest(b"\0", count_only=True)
+        revision = revision or (await self.call(rpcs.RANGE, now)).revision
+        with suppress(Compacted):
+            await self.call(rpcs.COMPACT, CompactionRequest(revision, physical), idempotent=True)
+        return revision
+
     def watch(
         self,
         key: Data,
@@ -151,6 +213,43 @@ class Client(Channel):
         request = WatchCreateRequest(start, range_end, start_revision, progress_notify)
         return Watch(self, replace(request, prev_kv=prev_kv))
 
+    @overload
+    def mirror(
+        self, key: Data, end: Data | None = None, *, prefix: bool = False
+    ) -> Mirror[bytes]: ...
+
+    @overload
+    def mirror(
+        self,
+        key: Data,
+        end: Data | None = None,
+        *,
+        prefix: bool = False,
+        decode: Callable[[bytes], Value],
+    ) -> Mirror[Value]: ...
+
+    def mirror(
+        self,
+        key: Data,
+        end: Data | None = None,
+        *,
+        prefix: bool = False,
+        decode: Callable[[bytes], Any] = bytes,
+    ) -> Mirror[Any]:
+        """Return a local copy of a key, of [key, end), or of a prefix, for an `async with` block.
+
+        Entering waits for the first load. The content is always that of one revision. It outlasts
+        outages, compactions, restores and forks.
+
+        Args:
+            key: The key, the start of the range, or the prefix.
+            end: The end of the range, which is not part of it.
+            prefix: Copy all keys that start with `key`, and name them without it.
+            decode: A function that converts each value, such as `json.loads`. If it raises, the key
+                keeps its last value, and is listed in `errors`.
+        """
+        return Mirror(self, key, end, prefix, decode)
+
     def lease(self, ttl: int = 10) -> AbstractAsyncContextManager[Lease]:
         """Grant a lease for an `async with` block, keep it alive, and revoke it afterwards.
 
@@ -164,7 +263,7 @@ class Client(Channel):
         return hold_lease(self, ttl)
 
     def lock(
-        self, name: Data, *, ttl: int = 10, wait: float | None = None
+        self, name: Data, *, limit: int = 1, ttl: int = 10, wait: float | None = None
     ) -> AbstractAsyncContextManager[Lock]:
         """Wait for a lock, and hold it during an `async with` block. Clients get it in turn.
 
@@ -172,17 +271,19 @@ class Client(Channel):
 
         Args:
             name: The lock's name. Its claims are keys under `name/`.
+            limit: How many may hold it at a time, which makes it a semaphore. All must agree.
             ttl: Seconds until the lock is released if this process dies or is cut off.
             wait: Seconds until the block must be entered, outages included. The default is no
                 limit. The cluster gets at least a second to respond, or `timeout` if this is 0.
 
         Raises:
             LockBusy: The time to `wait` is up, and another client was ahead.
-            Unavailable: The cluster did not say in time whether one was.
+            Rejected: Another client holds the lock, or waits for it, with another `limit`.
+            Unavailable: The cluster did not say in time whether another was ahead.
             LockLost: The lease or the key was lost, while waiting or afterwards. The block is
                 canceled at its current `await`.
         """
-        return hold_lock(self, to_bytes(name), b"", ttl, wait)
+        return hold_lock(self, to_bytes(name), b"", ttl, wait, limit=limit)
 
     def campaign(
         self, name: Data, value: Data, *, ttl: int = 10, wait: float | None = None
@@ -193,9 +294,21 @@ class Client(Channel):
         """
         return hold_lock(self, to_bytes(name), to_bytes(value), ttl, wait)
 
+    def leading(
+        self, name: Data, value: Data, work: Work, *, ttl: int = 10
+    ) -> AbstractAsyncContextManager[Candidate]:
+        """`campaign` in the background during an `async with` block, and run `work` while elected.
+
+        Entering does not wait, and the block is never interrupted. If the leadership is lost,
+        `work(lock)` is canceled and awaited, and the next campaign starts. If `work` raises, the
+        error is logged, and this process steps down and campaigns again. If it returns, the
+        process stays the leader.
+        """
+        return lead(self, to_bytes(name), to_bytes(value), work, ttl)
+
     async def leader(self, name: Data) -> KeyValue | None:
         """Return the key and value of an election's leader, or None if it has no candidate."""
-        found = (await find_claim(self, to_bytes(name))).kvs
+        found = (await find_leader(self, to_bytes(name))).kvs
         return found[0] if found else None
 
     def observe(self, name: Data) -> AsyncIterator[LeaderResponse]:
@@ -204,6 +317,10 @@ class Client(Channel):
         It waits while there is no leader, and outlasts any outage.
         """
         return follow_leaders(self, to_bytes(name))
+
+    def queue(self, name: Data) -> Queue:
+        """Return the queue whose keys are under `name/`. Keep it, and share it between tasks."""
+        return Queue(self, to_bytes(name))
 
 
 def _many(key: Data, end: Data | None, prefix: bool) -> RangeRequest:

@@ -62,6 +62,14 @@ class LockLost(LeaseLost):
     """A lock or a leadership was lost: its lease was lost, or its key was deleted."""
 
 
+class JobLost(LockLost):
+    """The claim on a job was lost. Unless the job was just done, it is delivered again."""
+
+
+class QueueEmpty(Error):
+    """A queue still had no unclaimed job when the time to wait for one was up."""
+
+
 class LockBusy(Error):
     """Another client still held the lock when the time to wait for it was up."""
 

@@ -48,6 +48,7 @@ class _Block:
 
 _blocks: ContextVar[Mapping[tuple[object, bytes], _Block]] = ContextVar("esker.locks")
 """By client and name."""
+_WRITES = (rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN)
 
 
 def _share_with_child() -> None:
@@ -85,12 +86,16 @@ def fenced(client: object, name: bytes, lock: Held) -> Iterator[None]:
 
 def locks_for(client: object, rpc: Rpc[Any, Any], request: object) -> Sequence[Held]:
     """Return the locks that a request depends on."""
-    blocks = _blocks.get(None)
-    if not blocks or rpc not in (rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN) or is_read(rpc, request):
+    if not _blocks.get(None) or rpc not in _WRITES or not isinstance(request, rpc.request):
         return ()
+    return () if is_read(rpc, request) else locks_of(client)
+
+
+def locks_of(client: object) -> list[Held]:
+    """Return the locks that this context's writes through `client` depend on."""
     return [
         block.lock
-        for (owner, _), block in blocks.items()
+        for (owner, _), block in _blocks.get({}).items()
         if owner is client and not block.is_released[0]
     ]
 

@@ -11,7 +11,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from esker.client.channel import Channel
 from esker.client.errors import Error, LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable
@@ -30,6 +30,15 @@ _GONE = "it has expired or was revoked"
 
 _revocations: set[asyncio.Task[None]] = set()
 """Those in progress, which may have outlived their block."""
+
+
+class Spare(NamedTuple):
+    """A lease that has no keys, and is not renewed. Another block may take it while it is young."""
+
+    id: int
+    ttl: int
+    renewed_at: float
+    epoch: int
 
 
 class Lease:
@@ -51,6 +60,7 @@ class Lease:
         self._tasks: list[asyncio.Task[None]] = []
         self._reason = ""
         self._cause: BaseException | None = None
+        self._spares: list[Spare] | None = None
 
     def check(self) -> None:
         """Raise LeaseLost if the lease is no longer safe to rely on.
@@ -73,7 +83,7 @@ class Lease:
     def _deadline(self) -> float:
         return self._renewed_at + _TRUSTED_SHARE * self.ttl
 
-    def _guard(self, work: Coroutine[Any, Any, str]) -> None:
+    def _guard(self, work: Coroutine[Any, Any, str]) -> asyncio.Task[None]:
         """Run `work` in the background. If it returns, the lease is lost for the reason given."""
 
         def on_done(task: asyncio.Task[Any]) -> None:
@@ -84,6 +94,7 @@ class Lease:
         task: asyncio.Task[Any] = asyncio.create_task(work)
         task.add_done_callback(on_done)
         self._tasks.append(task)
+        return task
 
     def _lose(self, reason: str, cause: BaseException | None = None) -> None:
         """Interrupt the block. Any thread may call this."""
@@ -126,13 +137,17 @@ class Lease:
         return True
 
     async def _end(self) -> None:
-        """Stop the background tasks, and revoke the lease."""
+        """Stop the background tasks, and revoke the lease, unless it is to join `_spares`."""
         self._channel._history.observers.discard(self._on_restore)
         if self._pid != os.getpid():
             return
-        self._reason = self._reason or "its block has ended"
+        is_lost, self._reason = bool(self._reason), self._reason or "its block has ended"
         for task in self._tasks:
             task.cancel()
+        if self._spares is not None and not is_lost:
+            epoch = self._channel._history.epoch
+            self._spares.append(Spare(self.id, self.ttl, self._renewed_at, epoch))
+            return
         revoking = asyncio.create_task(self._revoke())
         _revocations.add(revoking)
         revoking.add_done_callback(_revocations.discard)
@@ -154,30 +169,48 @@ class Lease:
             log.info("lease %x was left to expire: %s", self.id, error)
 
 
+async def grant(channel: Channel, ttl: int) -> Spare:
+    sent_at = asyncio.get_running_loop().time()
+    # A grant whose response is lost only leaves a lease without keys behind, which expires.
+    try:
+        granted = await channel.call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True)
+    except OutcomeUnknown as error:
+        raise Unavailable(f"no lease was granted: {error.__cause__}") from error.__cause__
+    return Spare(granted.ID, granted.TTL, sent_at, channel._history.epoch)
+
+
+def is_young(spare: Spare, channel: Channel) -> bool:
+    """Whether a lease's first renewal would not be due yet."""
+    age = asyncio.get_running_loop().time() - spare.renewed_at
+    return age <= spare.ttl / _RENEWALS_PER_TTL and spare.epoch == channel._history.epoch
+
+
+def check_seconds(name: str, seconds: object) -> None:
+    if not isinstance(seconds, int):
+        raise TypeError(f"`{name}` must be a whole number of seconds, not {seconds!r}")
+
+
 @asynccontextmanager
 async def hold_lease(
-    channel: Channel, ttl: int, lost: type[LeaseLost] = LeaseLost, granter: Channel | None = None
+    channel: Channel,
+    ttl: int,
+    lost: type[LeaseLost] = LeaseLost,
+    granter: Channel | None = None,
+    spares: list[Spare] | None = None,
 ) -> AsyncIterator[Lease]:
     """Grant a lease, keep it alive during the block, and revoke it. A loss raises `lost`.
 
-    `granter` is a view of `channel` with other timeouts for the grant.
+    `granter` is a view of `channel` with other timeouts for the grant. One of `spares` saves it.
     """
-    if not isinstance(ttl, int):
-        raise TypeError(f"`ttl` must be a whole number of seconds, not {ttl!r}")
-    loop = asyncio.get_running_loop()
-    sent_at = loop.time()
-    # A grant whose response is lost only leaves a lease without keys behind, which expires.
-    try:
-        granted = await (granter or channel).call(
-            rpcs.LEASE_GRANT, LeaseGrantRequest(ttl), idempotent=True
-        )
-    except OutcomeUnknown as error:
-        raise Unavailable(f"no lease was granted: {error.__cause__}") from error.__cause__
-    lease = Lease(channel, granted.ID, granted.TTL, lost)
-    lease._renewed_at = sent_at
+    check_seconds("ttl", ttl)
+    while spares and not is_young(spares[-1], channel):
+        spares.pop()
+    granted = spares.pop() if spares else await grant(granter or channel, ttl)
+    lease = Lease(channel, granted.id, granted.ttl, lost)
+    lease._renewed_at = granted.renewed_at
     channel._history.observers.add(lease._on_restore)
     try:
-        if loop.time() - sent_at > lease.ttl / _RENEWALS_PER_TTL:
+        if not is_young(granted, channel):
             await lease._renew(channel)  # Retries have used up much of the time that we count.
         lease.check()
         try:

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from typing import NoReturn
 
 from esker.client import op
 from esker.client.channel import Channel
-from esker.client.claims import find_claim, key_of
-from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Unavailable
+from esker.client.claims import claims_in, key_of, nearest
+from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Rejected, Unavailable
 from esker.client.fence import fenced
 from esker.client.leases import Lease, hold_lease
 from esker.client.op import Condition, Data, TxnResult
+from esker.client.ticks import Missed, Tick, ticks
 from esker.client.watch import Watch
 from esker.mvcc.kv import KeyValue
 from esker.node.api import rpcs
-from esker.node.api.messages import FilterType, RangeRequest, WatchCreateRequest
+from esker.node.api.messages import FilterType, RangeRequest, RangeResponse, WatchCreateRequest
 
 ENTRY_SECONDS_MIN = 1.0
 """The cluster has this long to say whether a lock is free, however short `wait` is."""
@@ -26,6 +28,10 @@ _WITHDRAW_SECONDS = 0.5
 """How long a client that gives up waits for its claim to be deleted. That continues afterwards."""
 _POLL_SECONDS = 2.0
 """A waiter also reads this often, because a sick member just leaves its watch silent."""
+_UNWATCHED_SECONDS = 0.05
+"""A lock that is released sooner needs no watch. Its writes are fenced anyway."""
+_SEMAPHORE = re.compile(rb"semaphore of ([0-9]+)")
+"""The value of a claim with a limit above 1."""
 
 
 class Lock:
@@ -39,10 +45,13 @@ class Lock:
         lease: Its lease. Keys that are attached to it are deleted when the lock is released.
     """
 
-    def __init__(self, channel: Channel, key: bytes, revision: int, lease: Lease) -> None:
+    def __init__(
+        self, channel: Channel, name: bytes, key: bytes, revision: int, lease: Lease
+    ) -> None:
         self.key, self.revision, self.lease = key, revision, lease
         self.acquired_revision = 0
-        self._channel = channel
+        self._channel, self._name = channel, name
+        self._watching = lease._guard(_until_deleted(channel, self))
 
     @property
     def held(self) -> Condition:
@@ -65,9 +74,25 @@ class Lock:
         if not (await self._channel._call(rpcs.TXN, request)).succeeded:
             self._lose()
 
+    def ticks(
+        self, name: str, *, every: float, offset: float = 0, missed: Missed = "latest"
+    ) -> AsyncIterator[Tick]:
+        """Return an endless iterator over the ticks of a schedule, each when it is due.
+
+        The schedule's position is stored, so the next holder continues where this one stops. A new
+        schedule starts immediately, with the tick of the current period.
+
+        Args:
+            name: The schedule's name. Its position is the key `LOCK.ticks/NAME`.
+            every: The seconds between ticks, which fall on its multiples in Unix time.
+            offset: Seconds to add: with `every=86400`, 10800 means 03:00 UTC.
+            missed: Whether `all` the ticks that are overdue are yielded, or only the `latest`.
+        """
+        return ticks(self, name, every, offset, missed)
+
     @contextmanager
     def _fenced(self) -> Iterator[None]:
-        with fenced(self._channel._pool, self.key.rpartition(b"/")[0], self):
+        with fenced(self._channel._pool, self._name, self):
             yield
             self._check_in_this_process()
 
@@ -80,33 +105,40 @@ class Lock:
         reason = f"the key {self.key!r} was deleted"
         if self.lease._pid == os.getpid():
             self.lease._lose(reason)
-        raise LockLost(reason)
+        raise self.lease._lost(reason)
 
 
 @asynccontextmanager
 async def hold_lock(
-    channel: Channel, name: bytes, value: bytes, ttl: int, wait: float | None
+    channel: Channel, name: bytes, value: bytes, ttl: int, wait: float | None, *, limit: int = 1
 ) -> AsyncIterator[Lock]:
     """Queue under `name`, and hold the lock during the block. Revoking the lease releases it."""
+    if not isinstance(limit, int) or limit < 1:
+        raise ValueError(f"`limit` must be a whole number from 1 up, not {limit!r}")
+    value = b"semaphore of %d" % limit if limit > 1 else value
     started = asyncio.get_running_loop().time()
-    limit = channel.settings.timeout if wait == 0 else wait and max(wait, ENTRY_SECONDS_MIN)
+    seconds = channel.settings.timeout if wait == 0 else wait and max(wait, ENTRY_SECONDS_MIN)
     # Leave time for a second member.
-    entering = channel._hurried(limit / 2) if limit and len(channel.endpoints) > 1 else channel
-    entry, ahead = asyncio.timeout(limit), None
+    entering = channel._hurried(seconds / 2) if seconds and len(channel.endpoints) > 1 else channel
+    entry, ahead = asyncio.timeout(seconds), None
     try:
         async with entry, hold_lease(channel, ttl, LockLost, entering) as lease:
             lease._revoke_seconds = None if wait is None else _WITHDRAW_SECONDS
-            own = await _enter_queue(entering, key_of(name, lease.id), value, lease)
-            lock = Lock(channel, own.key, own.create_revision, lease)
+            key = key_of(name, lease.id)
+            found = await _enter_queue(entering, key, value, lease, _look(name, key, limit))
+            lock = Lock(channel, name, key, found.found(0)[0].create_revision, lease)
             # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
-            lease._guard(_until_deleted(channel.with_options(retry_timeout=None), own))
             patient = entering.with_options(retry_timeout=None)
-            while (found := await find_claim(patient, name, before=lock.revision)).kvs:
-                ahead = found.kvs[0]
-                entry.reschedule(None if wait is None else started + wait)
-                await _until_deleted(patient, ahead, _POLL_SECONDS)
-            if ahead and not await _exists(patient, own):  # The guard's watch may be behind.
-                lock._lose()
+            while True:
+                with suppress(Compacted):
+                    claims = await _claims_ahead(patient, lock, found, limit)
+                    if len(claims) < limit:
+                        break
+                    ahead = claims[0]
+                    entry.reschedule(None if wait is None else started + wait)
+                    await _until_fewer(patient, claims, limit, found.revision)
+                look = op.txn(then=_look(name, key, limit, before=lock.revision))
+                found = TxnResult.of(await patient.call(rpcs.TXN, look))
             lease.check()
             entry.reschedule(None)
             lock.acquired_revision, lease._revoke_seconds = found.revision, None
@@ -121,41 +153,70 @@ async def hold_lock(
         raise LockBusy(f"{problem}: the key {ahead.key!r} is ahead") from None
 
 
-async def _enter_queue(channel: Channel, key: bytes, value: bytes, lease: Lease) -> KeyValue:
-    enter = op.txn(when=[op.missing(key)], then=[op.put(key, value, lease=lease)])
+def _look(name: bytes, key: bytes, limit: int, *, before: int = 0) -> list[RangeRequest]:
+    """Read a claim, and enough of those before it that most of them have to go before its turn."""
+    return [op.get(key), nearest(name, 2 * limit, newest=True, before=before)]
+
+
+async def _enter_queue(
+    channel: Channel, key: bytes, value: bytes, lease: Lease, reads: list[RangeRequest]
+) -> TxnResult:
+    """Write a claim, and return the responses to `reads`."""
+    put = op.put(key, value, lease=lease)
+    enter = op.txn(when=[op.missing(key)], then=[put, *reads], otherwise=reads)
     channel = channel.with_options(retry_timeout=lease.ttl)
     try:
-        response = await channel._call(rpcs.TXN, op.txn(then=[enter, op.get(key)]), idempotent=True)
+        response = await channel._call(rpcs.TXN, enter, idempotent=True)
     except OutcomeUnknown as error:  # If the key was written, it is deleted with the lease.
         raise Unavailable(f"could not queue {key!r}: {error.__cause__}") from error.__cause__
-    return TxnResult.of(response).found(1)[0]
+    return TxnResult(response.revision, True, response.responses[-len(reads) :])
 
 
-async def _exists(channel: Channel, pair: KeyValue) -> int:
-    """Return a revision at which the key of `pair` has not been deleted yet, or else 0."""
-    now = await channel.call(rpcs.RANGE, RangeRequest(pair.key, keys_only=True))
-    return now.revision if now.kvs and now.kvs[0].create_revision == pair.create_revision else 0
+async def _claims_ahead(
+    channel: Channel, lock: Lock, found: TxnResult, limit: int
+) -> list[KeyValue]:
+    """Return the nearest claims before that of `lock`, from the response to `_look`."""
+    if [pair.create_revision for pair in found.found(0)] != [lock.revision]:
+        lock._lose()
+    newest = found.responses[1]
+    assert isinstance(newest, RangeResponse)
+    newest.revision = found.revision
+    claims = await claims_in(channel, lock._name, newest, 2 * limit - 1, before=lock.revision)
+    for claim in claims:
+        theirs = int(match[1]) if (match := _SEMAPHORE.fullmatch(claim.value)) else 1
+        if theirs != limit:
+            raise Rejected(f"the lock {lock._name!r} is in use with limit={theirs}, not {limit}")
+    return claims
 
 
-async def _until_deleted(channel: Channel, pair: KeyValue, poll: float | None = None) -> str:
-    """Wait until the key of `pair` is deleted, and return a sentence that says so."""
-    while revision := await _exists(channel, pair):
-        deletes = WatchCreateRequest(pair.key, b"", revision + 1, filters=[FilterType.NOPUT])
+async def _until_fewer(channel: Channel, claims: list[KeyValue], limit: int, revision: int) -> None:
+    """Wait until fewer than `limit` are left of the `claims` that existed at `revision`."""
+    left = {claim.key for claim in claims}
+    first, end = min(left), max(left) + b"\0" if len(left) > 1 else b""
+    reader = channel._hurried(_POLL_SECONDS).with_options(retry_timeout=2 * _POLL_SECONDS)
+    async with aclosing(_deletions(channel, first, end, revision)) as watch:
+        while len(left) >= limit:
+            try:
+                async with asyncio.timeout(_POLL_SECONDS):
+                    left.discard((await anext(watch)).kv.key)
+            except TimeoutError:
+                with suppress(Unavailable):
+                    now = await reader.call(rpcs.RANGE, RangeRequest(first, end, keys_only=True))
+                    left &= {pair.key for pair in now.kvs}
+
+
+async def _until_deleted(channel: Channel, lock: Lock) -> str:
+    """Wait until the key of `lock` is deleted, and return a sentence that says so."""
+    await asyncio.sleep(_UNWATCHED_SECONDS)
+    channel = channel.with_options(retry_timeout=None)
+    check = op.txn(when=[lock.held], then=[RangeRequest(lock.key, count_only=True)])
+    while (now := await channel.call(rpcs.TXN, check)).succeeded:
         with suppress(Compacted):
-            async with aclosing(Watch(channel, deletes)) as watch:
-                await _next_event(watch, channel, pair, poll)
-            break
-    return f"the key {pair.key!r} was deleted"
-
-
-async def _next_event(watch: Watch, channel: Channel, pair: KeyValue, poll: float | None) -> None:
-    """Wait for an event of `watch`, or until a read finds that the key of `pair` is deleted."""
-    while True:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(poll):
+            async with aclosing(_deletions(channel, lock.key, b"", now.revision)) as watch:
                 await anext(watch)
-                return
-        with suppress(Unavailable):
-            reader = channel._hurried(_POLL_SECONDS).with_options(retry_timeout=2 * _POLL_SECONDS)
-            if not await _exists(reader, pair):
-                return
+            break
+    return f"the key {lock.key!r} was deleted"
+
+
+def _deletions(channel: Channel, key: bytes, end: bytes, after: int) -> Watch:
+    return Watch(channel, WatchCreateRequest(key, end, after + 1, filters=[FilterType.NOPUT]))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Hashable, Sequence
 from contextlib import closing, suppress
 from contextvars import Context
 from dataclasses import dataclass, field
@@ -151,6 +151,7 @@ class _Links:
     - `current`: the newest link to each endpoint. `connections` includes the retired ones.
     - `preparing`: the tasks that connect and log in, which all waiting calls share.
     - `suspects`: the connections whose last call has failed.
+    - `shared`: what the recipes keep between calls.
     """
 
     def __init__(self) -> None:
@@ -158,6 +159,7 @@ class _Links:
         self.connections: set[Connection] = set()
         self.preparing: dict[str, asyncio.Task[Error | None]] = {}
         self.suspects: set[Connection] = set()
+        self.shared: dict[Hashable, Any] = {}
 
     def forget(self, connection: Connection) -> None:
         self.connections.discard(connection)
@@ -194,7 +196,7 @@ class Pool:
         self._by_loop: dict[_Place, tuple[_Links, AsyncGenerator[None, None]]] = {}
         self._failed: dict[str, int] = {}
         self._failures = count(1)
-        self._is_closed = False
+        self.is_closed = False
 
     @property
     def _links(self) -> _Links:
@@ -208,6 +210,11 @@ class Pool:
                 finalizer.asend(None).send(None)
             self._by_loop[key] = links, finalizer
         return self._by_loop[key][0]
+
+    @property
+    def shared(self) -> dict[Hashable, Any]:
+        """What the calls on this loop, in this process, share."""
+        return self._links.shared
 
     def choose(self, endpoints: Sequence[str]) -> str:
         """Return the first endpoint that has never failed, or else the one that failed longest ago.
@@ -231,7 +238,7 @@ class Pool:
         """Return the link that `connect` would return without waiting."""
         link = self._links.current.get(endpoint)
         is_ready = link and link.connection.is_usable and link.token is not None
-        return link if is_ready and not self._is_closed else None
+        return link if is_ready and not self.is_closed else None
 
     async def connect(self, endpoint: str, timeout: float | None) -> Link:
         """Return a link, after connecting and logging in if necessary. Raises Error.
@@ -240,7 +247,7 @@ class Pool:
         """
         links = self._links
         while True:
-            if self._is_closed:
+            if self.is_closed:
                 raise Error("the client is closed")
             if link := self.ready(endpoint):
                 return link
@@ -259,7 +266,7 @@ class Pool:
                 raise error
 
     async def close(self) -> None:
-        self._is_closed = True
+        self.is_closed = True
         pending = self._links.close()
         await self._by_loop[os.getpid(), asyncio.get_running_loop()][1].aclose()
         if pending:

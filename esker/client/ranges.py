@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator
 
 from msgspec.structs import replace
 
 from esker.client.channel import Channel
-from esker.mvcc.kv import KeyValue
+from esker.mvcc.kv import KeyValue, SortOrder, SortTarget
 from esker.node.api import rpcs
 from esker.node.api.messages import RangeRequest, RangeResponse
 
@@ -20,7 +21,7 @@ _GROWTH = 8
 
 
 class Range:
-    """The pairs of a range, in key order, as they were at one revision. Iterate with `async for`.
+    """The pairs of a range as they were at one revision. Iterate with `async for`.
 
     Iterating raises Compacted if the cluster compacts that revision before the last page is read,
     or is restored.
@@ -47,7 +48,10 @@ class Range:
 
     async def pages(self) -> AsyncIterator[RangeResponse]:
         """Yield the responses. The `count` of each is that of the keys not yielded before."""
-        request = replace(self._request, limit=min(_FIRST_PAGE_KEYS, PAGE_KEYS))
+        wanted = self._request.limit or sys.maxsize
+        request = replace(self._request, limit=min(_FIRST_PAGE_KEYS, PAGE_KEYS, wanted))
+        if request.sort_target != SortTarget.KEY:
+            request = self._request  # A page can only start at a key.
         history, epoch = self._channel._history, None
         while True:
             try:
@@ -60,9 +64,15 @@ class Range:
                 history.check(epoch)
             self._revision = self._revision or page.revision
             yield page
-            if not page.more:
+            wanted -= len(page.kvs)
+            if not (page.more and wanted):
                 return
             size = sum(len(pair.key) + len(pair.value) for pair in page.kvs)
             fitting = max(1, len(page.kvs) * PAGE_BYTES // size)
-            limit = min(_GROWTH * request.limit, fitting, PAGE_KEYS)
-            request = replace(request, key=page.kvs[-1].key + b"\0", limit=limit)
+            request = replace(
+                request, limit=min(_GROWTH * request.limit, fitting, PAGE_KEYS, wanted)
+            )
+            if request.sort_order == SortOrder.DESCEND:
+                request.range_end = page.kvs[-1].key
+            else:
+                request.key = page.kvs[-1].key + b"\0"

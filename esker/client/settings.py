@@ -34,6 +34,8 @@ class Settings:
         endpoints: The members' client addresses, as a list or separated by commas. Each is
             `host:port`, `http://host:port`, `https://host:port`, `unix://path` or, with TLS,
             `unixs://path`. They are tried in order.
+        namespace: A prefix, such as `shop/`, that is added to every key, and cut from those that
+            are returned. The client sees no others.
         user: The user to log in as. The client renews its token when it expires.
         password: The user's password.
         token: A JWT to send instead of logging in.
@@ -61,6 +63,7 @@ class Settings:
 
     endpoints: str | Sequence[str] = "127.0.0.1:2379"
     _: KW_ONLY
+    namespace: str | bytes = ""
     user: str = ""
     password: str = field(default="", repr=False)
     token: str = field(default="", repr=False)

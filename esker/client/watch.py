@@ -17,7 +17,6 @@ from typing import Self
 from msgspec.structs import replace
 
 from esker.client.channel import Channel, starting_watches
-from esker.client.codec import decode
 from esker.client.errors import Error, error_of_cancellation
 from esker.client.pool import Link
 from esker.client.retry import Retries
@@ -154,7 +153,7 @@ class Watch:
                 if self._is_closed or (message := watcher.take()) is None:
                     self._close_watcher()
                     continue
-                response = decode(WatchResponse, message)
+                response = self._channel._decode(rpcs.WATCH, message)
                 if response.canceled:
                     raise error_of_cancellation(response)
                 if response.created:
@@ -181,6 +180,7 @@ class Watch:
         # Without progress, a quiet watch would fall behind the compactions, and could not resume.
         create = replace(self._request, start_revision=start, progress_notify=True, fragment=False)
         channel._encode(rpcs.WATCH, WatchRequest(create))  # Reject it before it fails a stream.
+        create = channel._qualified(rpcs.WATCH, create)
 
         async def begin(link: Link) -> Watcher:
             is_ahead, timeout = start > self._history.revision, channel.settings.timeout

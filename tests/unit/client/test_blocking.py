@@ -49,10 +49,12 @@ def test_another_thread_closes_a_stream(server: StubServer) -> None:
         assert rest.result() == []
 
 
-@pytest.mark.parametrize("name", ["Client", "Range", "Watch", "Call", "Lease", "Lock"])
+@pytest.mark.parametrize(
+    "name", ["Client", "Range", "Watch", "Call", "Lease", "Lock", "Mirror", "Queue", "Tick"]
+)
 def test_the_twin_has_every_method_with_the_same_parameters(name: str) -> None:
     original, twin = getattr(client, name), getattr(client, f"Blocking{name}")
     for method, function in inspect.getmembers(original, inspect.isfunction):
-        if not method.startswith("_") and method != "aclose":
+        if not method.startswith("_") and method not in ("aclose", "leading"):
             parameters = inspect.signature(getattr(twin, method)).parameters
             assert parameters == inspect.signature(function).parameters, method

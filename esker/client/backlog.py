@@ -1,0 +1,146 @@
+"""The keys of a queue, and how a consumer finds a job that nobody has claimed.
+
+    mail/job:18d6…a0:order-17        the payload; the time of the put makes key order queue order
+    mail/lock:18d6…a0:order-17       a consumer's claim, on its lease
+    mail/attempts:18d6…a0:order-17   its version counts the claims
+    mail/id:order-17                 makes another put with this ID a no-op
+
+What follows the first colon of the first three is the job's *place*. A consumer lists only the head
+of the queue, and tries one place after the other. If consumers keep going for the same job, they
+spread out over the head, so a busy queue is served in roughly its order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import aclosing, suppress
+
+from esker.client import op
+from esker.client.channel import Channel
+from esker.client.errors import Compacted
+from esker.client.watch import Watch
+from esker.mvcc.kv import EventType
+from esker.node.api import rpcs
+from esker.node.api.messages import RangeRequest, RangeResponse, WatchCreateRequest
+
+JOB, LOCK, ATTEMPTS, ID = b"job", b"lock", b"attempts", b"id"
+
+_PAGE_KEYS = 256
+_FRESH_SECONDS = 0.05
+"""For this long per page, a listing is used, although older jobs may have been released since."""
+_POLL_SECONDS = 5.0
+"""An idle consumer also lists this often, because a sick member just leaves its watch silent."""
+_NARROWING = 0.9
+"""Against a doubling for each collision, this lets about one claim in eight collide."""
+
+
+def key_of(name: bytes, kind: bytes, place: bytes = b"") -> bytes:
+    return b"%b/%b:%b" % (name, kind, place)
+
+
+def end_of(name: bytes, kind: bytes) -> bytes:
+    return b"%b/%b;" % (name, kind)
+
+
+class Backlog:
+    """The unclaimed jobs of a queue, as far as the consumers on one loop know them.
+
+    - `tried`: the places that have been handed out, until their consumers have an answer.
+    - `_places`: the others, in order, until `_stale_at`.
+    - `_spread`: among how many of them the next one is drawn.
+    - `_turn`: lets one consumer list and watch for all.
+    """
+
+    def __init__(self, channel: Channel, name: bytes) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.tried: set[bytes] = set()
+        self._channel, self._name = channel, name
+        self._places: list[bytes] = []
+        self._stale_at, self._spread = 0.0, 1.0
+        self._turn = asyncio.Lock()
+
+    async def next(self, wait: float | None) -> bytes | None:
+        """Return a place to try, or None if there is none after `wait` seconds."""
+        if not self._has_places:
+            try:
+                async with asyncio.timeout(wait), self._turn:
+                    await self._until_there_are_places()
+            except TimeoutError:
+                await self._list(self._channel)
+                if not self._places:
+                    return None
+        self._spread = max(1, min(self._spread * _NARROWING, len(self._places)))
+        place = self._places.pop(random.randrange(int(self._spread)))
+        self.tried.add(place)
+        return place
+
+    def note_collision(self) -> None:
+        self._spread = 2 * self._spread / _NARROWING
+        self.forget()
+
+    def forget(self) -> None:
+        self._stale_at = 0
+
+    @property
+    def _has_places(self) -> bool:
+        return bool(self._places) and self.loop.time() < self._stale_at
+
+    async def _until_there_are_places(self) -> None:
+        patient = self._channel.with_options(retry_timeout=None)
+        while not self._has_places:
+            revision = await self._list(patient)
+            if not self._places:
+                with suppress(TimeoutError, Compacted):
+                    async with asyncio.timeout(_POLL_SECONDS):
+                        await self._watch(revision)
+
+    async def _list(self, channel: Channel) -> int:
+        """Read pages until one has an unclaimed job. Return the revision of the first."""
+        start, revision, pages = b"", 0, 0
+        while True:
+            # Only jobs have claims, so as many claims as jobs cover the page.
+            reads = [self._page(kind, start) for kind in (JOB, LOCK)]
+            response = await channel.call(rpcs.TXN, op.txn(then=reads))
+            jobs, claims = (
+                self._places_in(each, kind)
+                for each, kind in zip(response.responses, (JOB, LOCK), strict=True)
+            )
+            revision, pages = revision or response.revision, pages + 1
+            self._offer(set(jobs).difference(claims), pages)
+            if self._places or len(jobs) < _PAGE_KEYS:
+                return revision
+            start = jobs[-1] + b"\0"
+
+    def _page(self, kind: bytes, start: bytes) -> RangeRequest:
+        first, end = key_of(self._name, kind, start), end_of(self._name, kind)
+        return RangeRequest(first, end, _PAGE_KEYS, keys_only=True)
+
+    def _places_in(self, page: object, kind: bytes) -> list[bytes]:
+        assert isinstance(page, RangeResponse)
+        skipped = len(key_of(self._name, kind))
+        return [pair.key[skipped:] for pair in page.kvs]
+
+    async def _watch(self, revision: int) -> None:
+        """Wait until a job is put or released. A finished job's claim is deleted before the job."""
+        freeing = {
+            key_of(self._name, JOB): EventType.PUT,
+            key_of(self._name, LOCK): EventType.DELETE,
+        }
+        request = WatchCreateRequest(
+            key_of(self._name, JOB), end_of(self._name, LOCK), revision + 1
+        )
+        async with aclosing(Watch(self._channel, request)) as watch:
+            while not self._has_places:
+                await watch._buffer_events(_PAGE_KEYS)
+                free: set[bytes] = set()
+                while watch._events:
+                    kind, pair, _ = watch._events.popleft()
+                    for prefix, frees in freeing.items():
+                        if pair.key.startswith(prefix):
+                            (free.add if kind is frees else free.discard)(pair.key[len(prefix) :])
+                self._offer(free, 1)
+
+    def _offer(self, places: set[bytes], pages: int) -> None:
+        self._places = sorted(places - self.tried)
+        self._stale_at = self.loop.time() + pages * _FRESH_SECONDS

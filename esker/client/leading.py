@@ -1,0 +1,80 @@
+"""Campaigns in a task of its own, so that losing the leadership cancels only the leader's work."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+
+from esker.client.channel import Channel
+from esker.client.errors import LockLost, Unavailable
+from esker.client.leases import check_seconds
+from esker.client.locks import Lock, hold_lock
+from esker.client.retry import PAUSE_SECONDS_MAX, pauses
+from esker.client.settings import log
+
+Work = Callable[[Lock], Awaitable[object]]
+
+
+class Candidate:
+    """This process's part in an election, from `leading`."""
+
+    _lock: Lock | None = None
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether it leads now, as far as it can tell. Use it for display, not as a fence."""
+        with suppress(LockLost):
+            if lock := self._lock:
+                lock.check()
+                return True
+        return False
+
+
+@asynccontextmanager
+async def lead(
+    channel: Channel, name: bytes, value: bytes, work: Work, ttl: int
+) -> AsyncIterator[Candidate]:
+    check_seconds("ttl", ttl)
+    if not callable(work):
+        raise TypeError(f"`work` must be a function that takes the lock, not {work!r}")
+    candidate, is_over = Candidate(), False
+
+    async def campaign() -> None:
+        async with hold_lock(channel, name, value, ttl, None) as lock:
+            candidate._lock = lock
+            log.info("leading %r", name)
+            await work(lock)
+            if not is_over:  # `work` may have swallowed its cancellation.
+                await lock.wait()
+
+    async def persist() -> None:
+        pause = pauses()
+        while not channel._pool.is_closed:
+            started, term = time.monotonic(), asyncio.create_task(campaign())
+            try:
+                await asyncio.wait([term])
+            finally:
+                term.cancel()
+                await asyncio.wait([term])
+                _report(name, term, is_over)
+            if time.monotonic() - started > 10 * PAUSE_SECONDS_MAX:
+                pause = pauses()
+            await asyncio.sleep(next(pause))
+
+    task = asyncio.create_task(persist())
+    try:
+        yield candidate
+    finally:
+        is_over = True
+        task.cancel()
+        await asyncio.wait([task])
+
+
+def _report(name: bytes, term: asyncio.Task[None], is_over: bool) -> None:
+    error = None if term.cancelled() else term.exception()
+    if error is not None and not isinstance(error, LockLost | Unavailable):
+        log.error("the campaign or the leader's work for %r has failed", name, exc_info=error)
+    elif not is_over:
+        log.warning("not leading %r: %s", name, error or "the leader's work was canceled")

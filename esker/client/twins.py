@@ -1,0 +1,123 @@
+"""Turns a method of an asyncio class into one of its blocking twin, with the same signature."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    contextmanager,
+    nullcontext,
+)
+from functools import wraps
+from queue import SimpleQueue
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+
+from esker.client.background import Runner
+from esker.client.errors import LeaseNotFound
+from esker.client.locks import Lock
+from esker.client.queues import Job
+
+P = ParamSpec("P")
+Inner = TypeVar("Inner")
+Inner_co = TypeVar("Inner_co", covariant=True)
+Result = TypeVar("Result")
+Wrapper = TypeVar("Wrapper")
+
+
+class Twin(Generic[Inner_co]):
+    def __init__(self, runner: Runner, inner: Inner_co) -> None:
+        self._runner, self._inner = runner, inner
+
+
+def calling(
+    method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, Result]],
+) -> Callable[Concatenate[Twin[Inner], P], Result]:
+    """For a coroutine, which runs on the background loop."""
+
+    @wraps(method)
+    def twin(self: Twin[Inner], /, *args: P.args, **kwargs: P.kwargs) -> Result:
+        return self._runner.run(lambda: method(self._inner, *args, **kwargs))
+
+    return twin
+
+
+def wrapping(
+    method: Callable[Concatenate[Inner, P], Result], wrap: Callable[[Runner, Result], Wrapper]
+) -> Callable[Concatenate[Twin[Inner], P], Wrapper]:
+    """For a plain method whose result needs a twin."""
+
+    @wraps(method)
+    def twin(self: Twin[Inner], /, *args: P.args, **kwargs: P.kwargs) -> Wrapper:
+        return wrap(self._runner, method(self._inner, *args, **kwargs))
+
+    return twin
+
+
+def passing(
+    method: Callable[Concatenate[Inner, P], Result],
+) -> Callable[Concatenate[Twin[Inner], P], Result]:
+    """For a plain method that any thread may call."""
+    return wrapping(method, lambda _runner, result: result)
+
+
+def holding(
+    method: Callable[Concatenate[Inner, P], AbstractAsyncContextManager[Result]],
+    wrap: Callable[[Runner, Result], Wrapper],
+) -> Callable[Concatenate[Twin[Inner], P], AbstractContextManager[Wrapper]]:
+    """For a method that opens an `async with` block."""
+
+    @wraps(method)
+    @contextmanager
+    def twin(self: Twin[Inner], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Wrapper]:
+        with (
+            entered(self._runner, method(self._inner, *args, **kwargs)) as value,
+            # The lock was entered in the context of its job, which is not the caller's.
+            value._fenced() if isinstance(value, Lock | Job) else nullcontext(),
+        ):
+            yield wrap(self._runner, value)
+
+    return twin
+
+
+class _Failed(Exception):
+    """Stands for the exception of a blocking block, in the `async with` block."""
+
+
+@contextmanager
+def entered(runner: Runner, manager: AbstractAsyncContextManager[Result]) -> Iterator[Result]:
+    """Keep an `async with` block open in a job, and end it as the `with` block ends."""
+    values: list[Result] = []
+    failure: BaseException | None = None
+    leave = asyncio.Event()
+    wakeups: SimpleQueue[None] = SimpleQueue()
+
+    async def hold() -> None:
+        async with manager as value:
+            values.append(value)
+            wakeups.put(None)
+            await leave.wait()
+            if failure is not None:
+                # If the block's own lease was not found, this becomes LeaseLost.
+                raise failure if isinstance(failure, LeaseNotFound) else _Failed
+
+    holder = runner.start(hold, wakeups)
+    try:
+        holder.wait(until=lambda: values)
+        if not values:
+            holder.result()  # This raises the reason.
+        yield values[0]
+    except BaseException as error:
+        failure = error
+        if not (values and isinstance(error, LeaseNotFound)):
+            raise
+    finally:
+        if holder.is_alive:
+            if values and isinstance(failure, Exception | None):
+                runner.loop.call_soon_threadsafe(leave.set)
+            else:
+                holder.cancel()
+            holder.wait(is_firm=True)
+    if holder.is_alive:
+        holder.result()

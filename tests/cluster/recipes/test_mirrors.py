@@ -1,0 +1,111 @@
+import asyncio
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from esker import client
+from esker.client import op
+from tests.cluster.etcd_programs import on_each_server
+from tests.cluster.harness import wait_until
+from tests.cluster.recipes.conftest import eventually
+from tests.cluster.test_client_lifetime import run
+from tests.cluster.test_client_restore import saved
+
+pytestmark = on_each_server
+
+
+@pytest.mark.gate
+async def test_a_mirror_follows_and_decodes(kv):
+    await kv.txn(then=[op.put("f/a", "1"), op.put("f/bad", "{"), op.put("g", "2")])
+    mirror = kv.mirror("f/", prefix=True, decode=json.loads)
+    with pytest.raises(RuntimeError, match="async with"):
+        mirror.get("a")
+    async with mirror as flags:
+        changes = flags.changes()
+        assert (await anext(changes), list(flags.errors)) == ({"a": 1}, ["bad"])
+        written = await kv.txn(then=[op.put("f/a", "["), op.delete("f/bad"), op.put("f/é", "3")])
+        await flags.reach(written.revision)
+        assert (dict(flags), list(flags.errors)) == ({"a": 1, "é": 3}, ["a"])
+        assert (await anext(changes)).revision == flags.revision == written.revision
+        elsewhere = await kv.put("g", "4")
+        await flags.reach(elsewhere.revision)
+        assert flags.revision == elsewhere.revision
+    assert await anext(changes, None) is None and flags["é"] == 3
+    with pytest.raises(client.Error, match="closed"):
+        await flags.reach(elsewhere.revision + 1)
+
+
+def test_other_threads_see_whole_transactions(blocking):
+    def write():
+        for number in range(1, 16):
+            response = blocking.txn(then=[op.put(f"f/{key}", str(number)) for key in range(20)])
+        return response.revision
+
+    with blocking.mirror("f/", prefix=True, decode=int) as flags, ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        while not writer.done():
+            assert flags.get("0", 0) <= flags.get("19", 0) and len(set(flags.values())) <= 1
+        flags.reach(writer.result())
+        assert set(flags.values()) == {15}
+
+
+@pytest.mark.usefixtures("own_member")
+async def test_age_grows_only_during_an_outage(kv, other, member, monkeypatch):
+    monkeypatch.setattr("esker.client.mirrors._CONFIRM_SECONDS", 0.2)
+    await kv.put("a", "1")
+    async with kv.mirror("a") as copy:
+        await other.put("elsewhere", "")
+        for _ in range(2):
+            await eventually(lambda: copy.age > 0.15)
+            await eventually(lambda: copy.age < 0.15)
+        member.kill()
+        await eventually(lambda: copy.age > 1)
+        assert copy == {"a": b"1"}
+        await asyncio.to_thread(member.start)
+        await other.put("a", "2")
+        await eventually(lambda: copy.age < 1 and copy == {"a": b"2"})
+
+
+@pytest.mark.usefixtures("own_member")
+async def test_a_mirror_reloads_after_a_compaction(kv, blocking, monkeypatch):
+    monkeypatch.setattr("esker.client.shared.WATCH_BUFFER_BYTES", 1)
+    await kv.put("f/old", "")
+    async with kv.mirror("f/", prefix=True) as flags:
+        # This blocks the loop, so the watch is not even created before the compaction.
+        blocking.delete("f/old")
+        blocking.put("f/new", "")
+        revision = blocking.compact(blocking.put("f/new", "1").revision)
+        await flags.reach(revision)
+        assert flags == {"new": b"1"}
+
+
+@pytest.mark.usefixtures("own_member")
+def test_a_restore_takes_a_mirror_back(blocking, member, server, tmp_path):
+    blocking.put("f/a", "saved")
+    restore = saved(member, server, tmp_path)
+    with blocking.mirror("f/", prefix=True) as flags:
+        flags.reach(blocking.txn(then=[op.put("f/a", "lost"), op.put("f/b", "lost")]).revision)
+        restore()
+        wait_until("the reload", lambda: flags == {"a": b"saved"})
+
+
+def test_recipes_work_in_the_child_of_a_fork(member):
+    script = """
+        kv = esker.connect_blocking(AT)
+        flags, jobs = kv.mirror("f/", prefix=True), kv.queue("q")
+        jobs.put("a"), jobs.put("b"), kv.add("n")
+        with jobs.take():
+            pass
+        if not (pid := os.fork()):
+            kv.put("f/a", "before the first use")
+            print(flags["a"].decode(), flush=True)
+            flags.reach(kv.put("f/a", "after").revision)
+            with jobs.take() as job:
+                print(flags["a"].decode(), job.value.decode(), kv.add("n"), flush=True)
+            sys.exit()
+        os.waitpid(pid, 0)
+        flags.reach(kv.put("f/b", "").revision)
+        print(len(flags), kv.add("n"))
+    """
+    assert run(script, member) == ["before the first use", "after b 2", "2 3"]

@@ -1,0 +1,47 @@
+import asyncio
+from contextlib import AsyncExitStack
+
+import pytest
+
+from esker import client
+from tests.cluster.etcd_programs import on_each_server
+from tests.cluster.recipes.conftest import eventually
+from tests.cluster.test_client import until_queued
+
+pytestmark = on_each_server
+
+
+@pytest.mark.gate
+async def test_any_release_admits_the_oldest_waiter(kv):
+    entered, releases, tasks = [], [asyncio.Event() for _ in range(10)], []
+
+    async def hold(number):
+        async with kv.lock("s", limit=3):
+            entered.append(number)
+            await releases[number].wait()
+
+    await kv.put("s/data", "is not a claim")
+    for number in range(10):
+        tasks.append(asyncio.create_task(hold(number)))
+        await until_queued(kv, "s", number + 2)
+    tasks.pop(5).cancel()
+    for count, released in enumerate([2, 0, 4, 6, 7, 3], 3):  # The second holds it throughout.
+        await eventually(lambda: len(entered) >= count)  # noqa: B023
+        await kv.get("s")
+        assert len(entered) == count
+        releases[released].set()
+    for release in releases:
+        release.set()
+    await asyncio.gather(*tasks)
+    assert entered == [0, 1, 2, 3, 4, 6, 7, 8, 9]
+
+
+async def test_a_full_semaphore_is_busy_and_another_limit_is_rejected(kv, other):
+    async with AsyncExitStack() as slots:
+        for _ in range(2):
+            await slots.enter_async_context(kv.lock("s", limit=2))
+        for limit, error in [(2, client.LockBusy), (1, client.Rejected), (3, client.Rejected)]:
+            with pytest.raises(error, match=r"holds the lock|in use with limit=2"):
+                await slots.enter_async_context(other.lock("s", limit=limit, wait=0))
+    async with kv.lock("s", limit=3, wait=0):
+        assert await kv.count("s/", prefix=True) == 1
