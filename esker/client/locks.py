@@ -88,7 +88,8 @@ class Lock:
             offset: Seconds to add: with `every=86400`, 10800 means 03:00 UTC.
             missed: Whether `all` the ticks that are overdue are yielded, or only the `latest`.
         """
-        return ticks(self, name, every, offset, missed)
+        key = b"%b.ticks/%b" % (self._name, op.to_bytes(name))
+        return ticks(self._channel, self, key, name, every=every, offset=offset, missed=missed)
 
     @contextmanager
     def _fenced(self) -> Iterator[None]:

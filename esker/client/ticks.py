@@ -9,15 +9,13 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Literal, get_args
+from typing import Literal, get_args
 
 from esker.client import fence, op
+from esker.client.channel import Channel
 from esker.client.receipts import commit
 from esker.mvcc.kv import KeyValue
 from esker.node.api import rpcs
-
-if TYPE_CHECKING:
-    from esker.client.locks import Lock
 
 Missed = Literal["latest", "all"]
 
@@ -37,9 +35,11 @@ class Tick:
         time: When it was due, in UTC.
     """
 
-    def __init__(self, lock: Lock, name: str, position: KeyValue, due: datetime) -> None:
+    def __init__(
+        self, channel: Channel, lock: fence.Held, name: str, position: KeyValue, due: datetime
+    ) -> None:
         self.id, self.time = f"{name}@{due.isoformat()}", due
-        self._lock, self._position = lock, position
+        self._channel, self._lock, self._position = channel, lock, position
         self._is_attempted = self._is_committed = False
 
     async def commit(self, *operations: op.Operation) -> bool:
@@ -48,7 +48,7 @@ class Tick:
         Returns False, and executes nothing, if the tick has been committed before.
         """
         self._is_attempted = True
-        key, channel = self._position.key, self._lock._channel.with_options(retry_timeout=None)
+        key, channel = self._position.key, self._channel
         result = await commit(
             channel,
             list(dict.fromkeys([self._lock, *fence.locks_of(channel._pool)])),
@@ -60,15 +60,21 @@ class Tick:
 
 
 def ticks(
-    lock: Lock, name: str, every: float, offset: float, missed: Missed
+    channel: Channel,
+    lock: fence.Held,
+    key: bytes,
+    name: str,
+    *,
+    every: float,
+    offset: float,
+    missed: Missed,
 ) -> AsyncIterator[Tick]:
     if not every >= 0.001:
         raise ValueError(f"`every` must be at least 0.001 seconds, not {every!r}")
     if missed not in get_args(Missed):
         raise ValueError(f"`missed` must be 'latest' or 'all', not {missed!r}")
     period, origin = timedelta(seconds=every), _EPOCH + timedelta(seconds=offset % every)
-    key = b"%b.ticks/%b" % (lock._name, op.to_bytes(name))
-    channel = lock._channel.with_options(retry_timeout=None)
+    channel = channel.with_options(retry_timeout=None)  # The lock's lease bounds the retries.
 
     def now() -> datetime:
         return _EPOCH + timedelta(seconds=time.time())
@@ -78,17 +84,17 @@ def ticks(
 
     async def follow() -> AsyncIterator[Tick]:
         while True:
-            lock.check()
+            fence.check([lock])
             position = next(iter((await channel.call(rpcs.RANGE, op.get(key))).kvs), KeyValue(key))
             due = last_before(now())
             if position.mod_revision:
                 due = last_before(datetime.fromisoformat(position.value.decode())) + period
             while (early := (due - now()).total_seconds()) > 0:
                 await asyncio.sleep(min(early, _CHECK_SECONDS))
-                lock.check()
+                fence.check([lock])
             if missed == "latest":
                 due = max(due, last_before(now()))
-            tick = Tick(lock, name, position, due)
+            tick = Tick(channel, lock, name, position, due)
             yield tick
             if not tick._is_attempted:
                 await tick.commit()
