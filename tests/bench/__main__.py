@@ -1,10 +1,11 @@
-"""Measures every feature through every interface, beside etcd 3.7 or aetcd, sorted by the gap.
+"""Measures every feature through every interface, beside etcd 3.7, aetcd or kazoo, sorted by the gap.
 
     ETCD_BIN=DIRECTORY python -m tests.bench [PATTERN] [OPTIONS]
 
 PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
 DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder. The client's
-rows need `pip install aetcd`.
+rows need `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper from
+Debian or at ZOOKEEPER_JAR.
 
 Every run gets a new cluster on loopback, and the two sides take turns. A figure is the median of
 its rounds. In parentheses is the rival's figure divided by esker's, so above 1, esker is better.
@@ -26,7 +27,7 @@ from statistics import median
 from typing import NamedTuple
 
 from esker.node.runtime.build import build_name
-from tests.bench import clients, commands, grpc_api, json_api, kubernetes, operations  # noqa: F401
+from tests.bench import clients, commands, grpc_api, json_api, kubernetes, operations, recipes  # noqa: F401
 from tests.bench.rig import ROWS, Rig, Row
 from tests.cluster.etcd_programs import NO_REFERENCE, REFERENCE
 
@@ -109,11 +110,13 @@ def main() -> None:
     parser.add_argument("--size", type=int, help="this size instead")
     parser.add_argument("--alone", action="store_true", help="measure only esker")
     options = parser.parse_args()
-    if not (options.alone or REFERENCE.etcd):
-        parser.error(f"{NO_REFERENCE}; to measure only esker, add --alone")
     rows = [each for each in ROWS if re.search(options.pattern, each.name)]
     if not rows:
         parser.error("no row matches. The rows are:\n" + "\n".join(each.name for each in ROWS))
+    if any(each.rival.startswith("etcd") for each in rows) and not (
+        options.alone or REFERENCE.etcd
+    ):
+        parser.error(f"{NO_REFERENCE}; to measure only esker, add --alone")
     measured = []
     for row in rows:
         results: Results = {}

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.compat
 
 
 @pytest.mark.parametrize(
-    "row", ["Kubernetes", "JSON list", "asyncio txn", "eskerctl undo", "revocation"]
+    "row", ["Kubernetes", "JSON list", "asyncio txn", "eskerctl undo", "revocation", "recipe: take"]
 )
 def test_a_row_gives_figures(row):
     command = [sys.executable, "-m", "tests.bench", row, "--alone", "--size=30", "--rounds=1"]
