@@ -71,6 +71,7 @@ nav:
       - tutorial.md
   - Python:
       - client.md
+      - recipes.md
       - client-reference.md
   - Replace etcd:
       - esker-or-etcd.md

@@ -1,11 +1,11 @@
-"""Measures every feature through every interface, beside etcd 3.7, aetcd or kazoo, sorted by the gap.
+"""Measures every feature through every interface, beside etcd 3.7, aetcd or kazoo.
 
     ETCD_BIN=DIRECTORY python -m tests.bench [PATTERN] [OPTIONS]
 
 PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
 DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder. The client's
-rows need `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper from
-Debian or at ZOOKEEPER_JAR.
+rows need `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper
+from Debian or at ZOOKEEPER_JAR.
 
 Every run gets a new cluster on loopback, and the two sides take turns. A figure is the median of
 its rounds. In parentheses is the rival's figure divided by esker's, so above 1, esker is better.

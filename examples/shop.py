@@ -1,0 +1,104 @@
+"""A web service whose three replicas are their own cluster, with flags, a scheduler and a queue.
+
+    python examples/shop.py a & python examples/shop.py b & python examples/shop.py c &
+    curl -X PUT localhost:8001/flags/open -d true
+    curl -X PUT localhost:8002/orders/17 -d socks
+    curl localhost:8003/orders/17
+    curl localhost:8003/status
+
+Kill any replica, and the other two carry on. No order that was accepted is lost, or shipped twice.
+"""
+
+import argparse
+import asyncio
+import json
+import logging
+from collections.abc import AsyncIterator
+
+from aiohttp import web
+
+import esker
+from esker.client import Client, Lock, Mirror, Queue, op
+
+NAMES = ("a", "b", "c")
+
+
+async def work(jobs: Queue) -> None:
+    """Every replica takes jobs. If it dies in the middle of one, another takes that after `ttl`."""
+    while True:
+        try:
+            async with jobs.take(ttl=5, retry_after=5) as job:
+                await asyncio.sleep(0.05)  # Call the carrier, with `job.id` as the idempotency key.
+                job.on_done(op.put(job.id, b"done: " + job.value))
+        except Exception:
+            logging.exception("a job has failed")
+
+
+def routes(kv: Client, flags: Mirror[object], jobs: Queue) -> list[web.RouteDef]:
+    async def set_flag(request: web.Request) -> web.Response:
+        written = await kv.put(f"flags/{request.match_info['name']}", await request.read())
+        await flags.reach(written.revision)
+        return web.json_response({"flags": dict(flags), "invalid": list(flags.errors)})
+
+    async def place_order(request: web.Request) -> web.Response:
+        if not flags.get("open"):  # This reads local memory.
+            raise web.HTTPForbidden(text="the shop is closed\n")
+        key, item = f"orders/{request.match_info['id']}", await request.read()
+        place = [op.put(key, b"queued: " + item), jobs.put_op(item, id=key)]
+        await kv.txn(when=[op.missing(key)], then=place, idempotent=True)  # It is safe to repeat.
+        return web.Response(status=202, text="accepted\n")
+
+    async def show_order(request: web.Request) -> web.Response:
+        if order := await kv.get(f"orders/{request.match_info['id']}"):
+            return web.Response(body=order.value, content_type="text/plain")
+        raise web.HTTPNotFound
+
+    async def status(_: web.Request) -> web.Response:
+        leader, reports = await kv.leader("scheduler"), await kv.count("report@", prefix=True)
+        name = leader and leader.value.decode()
+        return web.json_response({"leader": name, "jobs": await jobs.count(), "reports": reports})
+
+    return [
+        web.put("/flags/{name}", set_flag),
+        web.put("/orders/{id}", place_order),
+        web.get("/orders/{id}", show_order),
+        web.get("/status", status),
+    ]
+
+
+def application(name: str, ports: list[int], every: float) -> web.Application:
+    peers = {each: f"127.0.0.1:{port}" for each, port in zip(NAMES, ports, strict=True)}
+
+    async def lifespan(app: web.Application) -> AsyncIterator[None]:
+        async with (
+            esker.serve(f"data/shop-{name}", name=name, peers=peers) as member,
+            member.connect(namespace="shop/", retry_timeout=None) as kv,
+            kv.mirror("flags/", prefix=True, decode=json.loads) as flags,  # This needs a quorum.
+        ):
+            jobs = kv.queue("jobs")
+
+            async def schedule(lock: Lock) -> None:
+                async for tick in lock.ticks("report", every=every, missed="all"):
+                    await tick.commit(jobs.put_op("report", id=tick.id))
+
+            app.add_routes(routes(kv, flags, jobs))
+            async with kv.leading("scheduler", name, schedule, ttl=5):
+                worker = asyncio.create_task(work(jobs))
+                yield
+                worker.cancel()
+                await asyncio.wait([worker])
+
+    app = web.Application()
+    app.cleanup_ctx.append(lifespan)
+    return app
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser()
+    parser.add_argument("name", choices=NAMES)
+    parser.add_argument("--port", type=int, help="for HTTP (8001, 8002 or 8003)")
+    parser.add_argument("--peer-ports", type=int, nargs=3, default=[8011, 8012, 8013])
+    parser.add_argument("--every", type=float, default=60, help="seconds between reports (60)")
+    given = parser.parse_args()
+    app = application(given.name, given.peer_ports, given.every)
+    web.run_app(app, host="127.0.0.1", port=given.port or 8001 + NAMES.index(given.name))
