@@ -27,6 +27,7 @@ from tests.chaos.history import FinalState, History, now
 from tests.chaos.load import LEASE_TTL_SECONDS, Load
 from tests.chaos.model import Row
 from tests.chaos.namespaces import NoNamespaces
+from tests.chaos.recipes.load import RecipeLoad
 from tests.chaos.report import Injected, Report
 from tests.chaos.verdict import LEASED, judge
 from tests.cluster.client import NO_RESPONSE, ApiError, Client
@@ -50,6 +51,7 @@ class Settings:
     hold_seconds: tuple[float, float] = (1.0, 5.0)
     only: tuple[str, ...] = ()
     namespaces: bool = False
+    recipes: bool = False
 
 
 def run(settings: Settings, root: Path) -> tuple[Report, History]:
@@ -61,13 +63,11 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
         member.allowed_exits.add(1)  # `complaints` looks at the reason.
     try:
         arena.start()
-        load = Load(
-            arena.addresses(),
-            history,
-            seed=settings.seed,
-            writers=settings.writers,
-            rate=settings.rate,
-        )
+        addresses, seed = arena.addresses(), settings.seed
+        if settings.recipes:
+            load: Load = RecipeLoad(addresses, history, seed=seed, root=root)
+        else:
+            load = Load(addresses, history, seed=seed, writers=settings.writers, rate=settings.rate)
         arena.watched_revision = load.watched_revision
         load.start()
         try:

@@ -19,6 +19,7 @@ from tests.chaos import linearizability
 from tests.chaos.history import Event, History, LeaseLog, Operation, WatchLog, WatchMessage
 from tests.chaos.linearizability import STEPS_MAX, Call, Judgement, Verdict
 from tests.chaos.model import Changes, Row, groups, run, step, without_revisions
+from tests.chaos.recipes.checks import NAMESPACE, Evidence, violations
 
 SEARCHED = b"e/"
 """Keys that clients use for only one epoch, which keeps their histories short enough to search."""
@@ -68,6 +69,9 @@ def judge(history: History, steps_max: int = STEPS_MAX) -> Findings:
     check_fencing(timeline.writes, findings)
     check_final_states(history, timeline.rows, findings)
     search(history, timeline.effective, findings, steps_max)
+    if history.notes:
+        evidence = Evidence(timeline.events, history.notes, timeline.seen.before, findings.checked)
+        findings.anomalies += itertools.starmap(Anomaly, violations(evidence))
     return findings
 
 
@@ -120,7 +124,7 @@ class Timeline:
         for log in history.watches:
             self._merge(log)
         self.last = max(self.events, default=FIRST_REVISION)
-        self._seen = _Seen(history)
+        self.seen = _Seen(history)
         self._claims: dict[int, Operation] = {}
 
     @property
@@ -201,7 +205,7 @@ class Timeline:
             other = describe(self._claims[operation.revision])
             self.findings.add("twice", f"{describe(operation)} claims the revision of {other}")
         self._claims[operation.revision] = operation
-        if self._seen.before(operation.called) >= operation.revision:
+        if self.seen.before(operation.called) >= operation.revision:
             self.findings.add("real time", f"{describe(operation)}: was seen before it began")
         return True
 
@@ -216,22 +220,22 @@ class Timeline:
             )
 
     def _check_real_time(self, operation: Operation) -> None:
-        floor = self._seen.before(operation.called)
+        floor = self.seen.before(operation.called)
         if not operation.serializable and operation.revision < floor:
             self.findings.add(
                 "stale", f"{describe(operation)}: {floor} had been seen before it began"
             )
 
     def _explain(self, revision: int, events: tuple[Event, ...], causes: _Causes) -> None:
-        """Attribute each remaining event to an unacknowledged write, a lease's end or the lock."""
-        if all(key.startswith(LOCK + b"/") for key, _, _ in events):
+        """Attribute each remaining event to an unacknowledged write, a lease's end or a recipe."""
+        if all(key.startswith((LOCK + b"/", NAMESPACE)) for key, _, _ in events):
             return
         if all(row is None and key in causes.leased for key, row, _ in events):
             return
         for operation in causes.unknown(events):
             _, changes = run(operation.request, self.rows.get, revision)
             if _as_events(changes, revision) == events and (
-                self._seen.before(operation.called) < revision
+                self.seen.before(operation.called) < revision
             ):
                 causes.use(operation)
                 self._claims[revision] = operation

@@ -1,0 +1,187 @@
+"""The recipes' guarantees, judged by the timeline of revisions and by the replicas' notes.
+
+Each check yields its violations, and counts what it has seen. The notes are
+
+    ["snapshot", MIRROR, REVISION, CURRENT_AT, CONTENT]
+    ["update" or "add" or "put", TOKEN, OUTCOME, RESULT]    a later one replaces an "unknown"
+    ["delivery", TOKEN, ATTEMPT]
+    ["event", NAME]                                         only counted
+"""
+
+from __future__ import annotations
+
+import bisect
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from tests.chaos.history import Event
+from tests.chaos.model import Row
+
+NAMESPACE = b"recipes/"
+CONSTANT = b"constant"
+"""The value of a flag that never changes. A mirror decodes it again only if it reloads."""
+PERMITS = 2
+ATTEMPTS = 2
+PROGRESS = ("snapshots", "updates ok", "adds ok", "permit writes", "jobs done", "ticks")
+
+Rows = dict[str, Row]
+
+
+@dataclass
+class Evidence:
+    """`seen_before(time)` is the highest revision that any client had seen by then."""
+
+    events: Mapping[int, Sequence[Event]]
+    notes: Sequence[Sequence[Any]]
+    seen_before: Callable[[int], int]
+    counts: Counter[str] = field(default_factory=Counter)
+
+    def noted(self, kind: str) -> list[Sequence[Any]]:
+        return [each[1:] for each in self.notes if each[0] == kind]
+
+    def calls(self, kind: str) -> dict[str, tuple[str, Any]]:
+        calls = {token: (outcome, result) for token, outcome, result in self.noted(kind)}
+        self.counts.update(f"{kind}s {outcome}" for outcome, _ in calls.values())
+        return calls
+
+    def replay(self, *prefixes: str) -> Iterator[tuple[int, Rows, dict[str, Row | None]]]:
+        """Yield each revision that changes these keys, with their rows before it, and the changes.
+        The rows are one `dict`, which is up to date when the iteration has ended.
+        """
+        rows: Rows = {}
+        wanted = tuple(NAMESPACE + each.encode() for each in prefixes)
+        for revision, events in sorted(self.events.items()):
+            changes = {
+                key[len(NAMESPACE) :].decode(): row
+                for key, row, _ in events
+                if key.startswith(wanted)
+            }
+            if changes:
+                yield revision, rows, changes
+            for key, row in changes.items():
+                rows.pop(key, None)
+                if row:
+                    rows[key] = row
+
+    def final(self, prefix: str) -> Rows:
+        return next(iter([rows for _, rows, _ in self.replay(prefix)]), {})
+
+
+def check_mirror(evidence: Evidence) -> Iterator[str]:
+    revisions, states = [0], [{}]
+    for revision, rows, changes in evidence.replay("flags/"):
+        after = (rows | changes).items()
+        revisions.append(revision)
+        states.append({key.removeprefix("flags/"): row.value.decode() for key, row in after if row})
+    latest: dict[str, int] = {}
+    for mirror, revision, current_at, content in evidence.noted("snapshot"):
+        evidence.counts["snapshots"] += 1
+        place = bisect.bisect_right(revisions, revision)
+        if content != states[place - 1]:
+            yield f"{mirror} has {content} at {revision}, not {states[place - 1]}"
+        if revision < latest.get(mirror, 0):
+            yield f"{mirror} goes back from {latest[mirror]} to {revision}"
+        if place < len(revisions) and revisions[place] <= evidence.seen_before(current_at):
+            yield f"{mirror} understates its age: it lacked revision {revisions[place]}"
+        latest[mirror] = revision
+
+
+def _check_outcomes(calls: Mapping[str, tuple[str, Any]], applied: Counter[str]) -> Iterator[str]:
+    allowed = {"ok": (1,), "unknown": (0, 1), "rejected": (0,)}
+    for token, (outcome, _) in calls.items():
+        if applied[token] not in allowed[outcome]:
+            yield f"{token} is {outcome}, and was applied {applied[token]} times"
+
+
+def check_update(evidence: Evidence) -> Iterator[str]:
+    calls = evidence.calls("update")
+    lists = [row.value.decode().split() for row in evidence.final("lists/").values()]
+    yield from _check_outcomes(calls, Counter(token for each in lists for token in each))
+    for tokens in lists:
+        for length, token in enumerate(tokens, 1):
+            if calls[token][1] not in (None, length):
+                yield f"{token} returned a list of {calls[token][1]}, but wrote one of {length}"
+
+
+def check_add(evidence: Evidence) -> Iterator[str]:
+    calls = evidence.calls("add").values()
+    totals = Counter(total for outcome, total in calls if outcome == "ok")
+    final = sum(int(row.value) for row in evidence.final("counter").values())
+    most = sum(outcome != "rejected" for outcome, _ in calls)
+    if not max(totals, default=0) <= final <= most:
+        yield f"the counter is {final}, after {totals.total()} to {most} increments"
+    yield from (f"{count} calls returned {total}" for total, count in totals.items() if count > 1)
+
+
+def _holders(rows: Rows, name: str, limit: int) -> list[str]:
+    claims = [key for key in rows if key.startswith(f"{name}/")]
+    return sorted(claims, key=lambda key: rows[key].create)[:limit]
+
+
+def check_semaphore(evidence: Evidence) -> Iterator[str]:
+    """Only the oldest claims write, which both limits the holders and admits them in order."""
+    for revision, rows, changes in evidence.replay("permits/", "holder"):
+        if write := changes.get("holder"):
+            holders = _holders(rows, "permits", PERMITS)
+            evidence.counts["permit writes"] += 1
+            evidence.counts["permit writes beside an older holder"] += (
+                write.value.decode() in holders[1:]
+            )
+            if write.value.decode() not in holders:
+                yield f"{write.value!r} wrote at {revision}, when the holders were {holders}"
+
+
+def check_queue(evidence: Evidence) -> Iterator[str]:
+    places: dict[str, str] = {}
+    puts: Counter[str] = Counter()
+    ends: Counter[str] = Counter()
+    for revision, rows, changes in evidence.replay("jobs/", "worked", "done"):
+        for key, row in changes.items():
+            if row is None or key.startswith(("jobs/lock:", "jobs/attempts:", "jobs/id:")):
+                continue
+            token, _, attempt = row.value.decode().partition(" ")
+            if key.startswith("jobs/job:"):
+                places[token] = key.removeprefix("jobs/job:")
+                puts[token] += 1
+                continue
+            claims = rows.get(f"jobs/attempts:{places[token]}")
+            current = claims.version if claims and f"jobs/lock:{places[token]}" in rows else 0
+            if attempt and int(attempt) != current:
+                yield f"attempt {attempt} at {token} wrote {key} at {revision} without its claim"
+            if not attempt and current < ATTEMPTS:
+                yield f"{token} became a dead letter at {revision}, in attempt {current}"
+            if key != "worked":
+                ends[token] += 1
+                evidence.counts["jobs done" if attempt else "jobs dead"] += 1
+    yield from _check_outcomes(evidence.calls("put"), puts)
+    yield from (f"{token} ended {ends[token]} times" for token in puts if ends[token] != 1)
+    for (token, attempt), count in Counter(map(tuple, evidence.noted("delivery"))).items():
+        evidence.counts["jobs delivered again"] += attempt > 1
+        if attempt > ATTEMPTS or count > 1:
+            yield f"attempt {attempt} at {token} was delivered {count} times"
+    if left := [key for key in evidence.final("jobs/") if not key.startswith("jobs/dead/job:")]:
+        yield f"the drained queue has left {left}"
+
+
+def check_ticks(evidence: Evidence) -> Iterator[str]:
+    """Only the oldest claim commits, so terms cannot interleave."""
+    last, last_leader = None, ""
+    for revision, rows, changes in evidence.replay("leader/", "tick"):
+        if tick := changes.get("tick"):
+            number, leader = tick.value.decode().split()
+            evidence.counts.update(ticks=1, terms=leader != last_leader)
+            if last not in (None, int(number) - 1):
+                yield f"tick {number} follows tick {last}, at {revision}"
+            if [leader] != _holders(rows, "leader", 1):
+                yield f"{leader} committed tick {number} at {revision}, outside its term"
+            last, last_leader = int(number), leader
+
+
+def violations(evidence: Evidence) -> Iterator[tuple[str, str]]:
+    """Yield the recipe and the text of each violation. A recipe that never worked is one too."""
+    evidence.counts.update(name for (name,) in evidence.noted("event"))
+    for check in (check_mirror, check_update, check_add, check_semaphore, check_queue, check_ticks):
+        yield from ((check.__name__.removeprefix("check_"), text) for text in check(evidence))
+    yield from (("idle", f"no {name}") for name in PROGRESS if not evidence.counts[name])

@@ -1,0 +1,178 @@
+"""A program that uses every recipe at once: `python -m tests.chaos.recipes.replica NAME URL...`.
+
+It prints a line of JSON for everything that a recipe tells it. When its input ends, it waits for
+the schedule and its mirrors to catch up, and drains the queue. It exits with an error if they do
+not, or if anything cancels it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import logging
+import os
+import random
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import esker
+from esker.client import Error, Job, Lock, Mirror, OutcomeUnknown, op
+from tests.chaos.recipes.checks import ATTEMPTS, CONSTANT, NAMESPACE, PERMITS
+
+TTL = 2
+"""Shorter than many faults and freezes."""
+OPTIONS = {"namespace": NAMESPACE, "timeout": 1.0, "retry_timeout": 1.5, "fail_fast": False}
+"""The client gives up during some faults, so its word on the outcome is checked too."""
+TICK_SECONDS = 0.2
+ENDING_SECONDS = 40.0
+
+
+class Failed(Exception):
+    """An attempt at a job fails on purpose."""
+
+
+def note(*words: object) -> None:
+    """One write per line, so that a kill loses nothing."""
+    os.write(1, json.dumps(words).encode() + b"\n")
+
+
+class Replica:
+    def __init__(self, name: str, urls: list[str]) -> None:
+        self.name, self.chance = name, random.Random(name)
+        self.kv = esker.connect(urls, **OPTIONS)
+        self.pinned = esker.connect(urls[0], **OPTIONS)
+        """It cannot fail over, so it loses its locks, and compactions overtake its mirror."""
+        self.queues = [self.kv.queue("jobs"), self.pinned.queue("jobs")]
+        self.tokens = (f"{name}:{number}" for number in itertools.count())
+        self.is_over = False
+
+    async def run(self) -> None:
+        patient = self.kv.with_options(retry_timeout=None)
+        async with self.kv, self.pinned, asyncio.TaskGroup() as tasks:
+            mirrors = [tasks.create_task(self.follow(each)) for each in (self.kv, self.pinned)]
+            consumers = [tasks.create_task(self.consume(each)) for each in self.queues]
+            async with self.kv.leading("leader", self.name, self.schedule, ttl=TTL):
+                steps = [self.flip, self.produce, *[self.update, self.add, self.enter] * 2]
+                loops = [tasks.create_task(self.repeat(step)) for step in steps]
+                await asyncio.to_thread(sys.stdin.read)
+                self.is_over = True
+                asyncio.get_running_loop().call_later(ENDING_SECONDS, self.give_up)
+                await asyncio.wait(loops)
+                due = time.time() // TICK_SECONDS
+                async with patient.mirror("tick") as ticks:
+                    async for now in ticks.changes():
+                        if now and int(now["tick"].split()[0]) >= due:
+                            break
+            await patient.txn(then=[op.put(f"flags/end-{self.name}", "")], idempotent=True)
+            await asyncio.wait(mirrors)
+            while await patient.queue("jobs").count():  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+            for consumer in consumers:
+                consumer.cancel()
+
+    def give_up(self) -> None:
+        for task in asyncio.all_tasks():
+            task.print_stack(file=sys.stderr)
+        sys.exit("after healing, a recipe has not caught up")
+
+    async def repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while not self.is_over:
+            with suppress(Error):
+                await step()
+            await asyncio.sleep(self.chance.uniform(0, 0.3))
+
+    async def call(self, kind: str, start: Callable[[str], Awaitable[int | None]]) -> None:
+        """Note a call before it starts, and again if its outcome is known. Some are interrupted."""
+        note(kind, token := next(self.tokens), "unknown", None)
+        try:
+            async with asyncio.timeout(self.chance.choice([0.005, *[None] * 9])):
+                note(kind, token, "ok", await start(token))
+        except (OutcomeUnknown, TimeoutError):
+            pass
+        except Error:
+            note(kind, token, "rejected", None)
+
+    async def flip(self) -> None:
+        one, two, three = (f"flags/{each}" for each in self.chance.sample(range(6), 3))
+        value = next(self.tokens)
+        await self.kv.txn(then=[op.put(one, value), op.delete(two), op.put(three, value)])
+
+    async def follow(self, kv: esker.client.Client) -> None:
+        """Note snapshots, until the mirror has this replica's last write and knows it is fresh."""
+        name, loads = next(self.tokens), itertools.count()
+
+        def decode(value: bytes) -> str:
+            if value == CONSTANT and next(loads):
+                note("event", "mirror reloads")
+            return value.decode()
+
+        def look(mirror: Mirror[str]) -> None:
+            current_at = int((time.monotonic() - mirror.age) * 1e9)
+            snapshot = mirror.snapshot()
+            note("snapshot", name, snapshot.revision, current_at, snapshot)
+
+        patient = kv.with_options(retry_timeout=None)
+        async with patient.mirror("flags/", prefix=True, decode=decode) as mirror:
+            while f"end-{self.name}" not in mirror or mirror.age > 1:
+                with suppress(TimeoutError):  # Mostly, this revision is that of another key.
+                    async with asyncio.timeout(0.2):
+                        await mirror.reach(mirror.revision + 1)
+                look(mirror)
+
+    async def update(self) -> None:
+        """The value lists the calls that were applied. A new key now and then keeps it short."""
+
+        async def append(token: str) -> int:
+            key, word = f"lists/{time.monotonic() // 2:.0f}", f" {token}".encode()
+            return len((await self.kv.update(key, lambda old: (old or b"") + word)).split())
+
+        await self.call("update", append)
+
+    async def add(self) -> None:
+        await self.call("add", lambda _: self.kv.add("counter"))
+
+    async def enter(self) -> None:
+        kv = self.chance.choice([self.kv, self.pinned])
+        async with kv.lock("permits", limit=PERMITS, ttl=TTL, wait=5) as lock:
+            for _ in range(2):
+                await kv.put("holder", lock.key)
+                await asyncio.sleep(self.chance.uniform(0, 0.1))
+
+    async def produce(self) -> None:
+        """A burst is more than the members allow in one transaction."""
+
+        def put(token: str) -> Awaitable[None]:
+            return self.queues[0].put(token, id=self.chance.choice([token, None]))
+
+        count = 20 if self.chance.random() < 0.02 else 1
+        await asyncio.gather(*(self.call("put", put) for _ in range(count)))
+
+    async def consume(self, queue: esker.client.Queue) -> None:
+        kv = self.kv if queue is self.queues[0] else self.pinned
+        while True:
+            delay = int(self.chance.random() < 0.1)
+            with suppress(Error, Failed):
+                async with queue.take(ttl=TTL, max_attempts=ATTEMPTS, retry_after=delay) as job:
+                    await self.work(kv, job)
+
+    async def work(self, kv: esker.client.Client, job: Job) -> None:
+        note("delivery", job.value.decode(), job.attempt)
+        signature = b"%b %d" % (job.value, job.attempt)
+        job.on_done(op.put("done", signature))
+        await kv.put("worked", signature)
+        await asyncio.sleep(self.chance.uniform(0, 0.08))
+        if self.chance.random() < 0.25:
+            raise Failed
+
+    async def schedule(self, lock: Lock) -> None:
+        async for tick in lock.ticks("clock", every=TICK_SECONDS, missed="all"):
+            number = round(tick.time.timestamp() / TICK_SECONDS)
+            await tick.commit(op.put("tick", b"%d %b" % (number, lock.key)))
+
+
+if __name__ == "__main__":
+    logging.basicConfig(format="%(asctime)s %(message)s")
+    asyncio.run(Replica(sys.argv[1], sys.argv[2:]).run())
