@@ -251,6 +251,7 @@ class Builder:
         config, seams, histograms = self._config, self._seams, self._histograms
         identity, loop = opened.identity, self._loop
 
+        opened.wal.database_bytes = lambda: opened.backend.size().size
         wal = seams.wal_thread(
             opened.wal,
             loop,

@@ -31,7 +31,7 @@ from esker.raft.wal.wal import RESERVE_BYTES, SEGMENT_BYTES
 log = logging.getLogger("esker.repair")
 
 WAL_BYTES = 2 * SEGMENT_BYTES + RESERVE_BYTES
-"""The space that a WAL needs: its segment, the next one, and its reserve."""
+"""The space that a WAL may need: its segment, the next one, and its reserve."""
 
 _DAMAGE = (CorruptionError, CorruptWal, EntriesLost, DataLost)
 _SUFFIX = re.compile(r"(?:DAMAGED|wal|snap|backend)\.damaged-(\d{1,9})", re.ASCII)

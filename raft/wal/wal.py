@@ -21,6 +21,9 @@ rules:
   member cannot have voted in that term, because votes are sent after the fsync, so replay raises
   the term and records no vote.
 
+New segments and the reserve are as large as the database, from 1 MiB up to their limits. So a small
+member takes little space, and one that is written to soon has full-sized files.
+
 Opening a log syncs it before anything is acknowledged. A crashed process leaves unsynced data in
 the page cache, which its successor would otherwise read, acknowledge, and lose in a power failure.
 
@@ -47,9 +50,10 @@ from esker.raft.wal.replay import Replay, Segment, WalError, WalState, replay_di
 from esker.raft.wal.segment_file import SegmentFile, size_of
 
 SEGMENT_BYTES = 64 << 20
-"""Large enough that rotation is rare, and small enough to read or delete in one go."""
+"""A full-sized segment: rotation is rare, and it can still be read or deleted in one go."""
 RESERVE_BYTES = 64 << 20
-"""The size of the `reserve` file: enough for a last backend commit and one compaction."""
+"""A full-sized `reserve` file: enough for a last backend commit and one compaction."""
+SMALLEST_BYTES = 1 << 20
 
 _RESERVE = "reserve"
 _NEXT = "next.tmp"
@@ -78,6 +82,8 @@ class Wal:
     """An open log. All methods block, and only one thread may use it at a time.
 
     written_bytes   the total size of the records written since it was opened
+    database_bytes  returns the size of the state machine's file, on the thread that uses the log
+    _reserved       the size that the reserve was last asked to have
     _segments       all segments, oldest first
     _current        the last segment's file
     _next           the next segment's file, or None
@@ -96,10 +102,12 @@ class Wal:
         replay: Replay,
         *,
         segment_bytes: int,
+        reserve_bytes: int,
         hit: Callable[[str], None],
     ) -> None:
         """Use `create` or `open` instead."""
         self.written_bytes = 0
+        self.database_bytes: Callable[[], int] = lambda: 0
         self._disk = disk
         self._path = path
         self._lock = lock
@@ -108,6 +116,8 @@ class Wal:
         self._current = current
         self._next: SegmentFile | None = None
         self._segment_bytes = segment_bytes
+        self._reserve_bytes = reserve_bytes
+        self._reserved = _scaled(0, reserve_bytes)
         self._hard_state = replay.hard_state
         self._last_index = replay.last_index
         self._marker = replay.snapshot.index
@@ -144,15 +154,16 @@ class Wal:
             lock = _lock(disk, building)
             undo.callback(lock.close)
             name = f"{building}/{replay.segments[0].name}"
-            current = SegmentFile.create(disk, name, segment_bytes)
+            current = SegmentFile.create(disk, name, _scaled(0, segment_bytes))
             undo.callback(current.close)
             current.begin(0, metadata, HardState(), 0)
-            _make_reserve(disk, building, reserve_bytes)
+            _grow_reserve(disk, building, _scaled(0, reserve_bytes))
             disk.sync_dir(building)
             disk.rename(building, path)
             disk.sync_dir(_parent(path))
             undo.pop_all()
-        return Wal(disk, path, lock, current, replay, segment_bytes=segment_bytes, hit=hit)
+        limits = {"segment_bytes": segment_bytes, "reserve_bytes": reserve_bytes}
+        return Wal(disk, path, lock, current, replay, hit=hit, **limits)
 
     @staticmethod
     def open(
@@ -173,11 +184,12 @@ class Wal:
             undo.callback(lock.close)
             replay = replay_directory(disk, path)
             state = replay.state(path)
-            current = _reopen_last(disk, path, replay, segment_bytes)
+            current = _reopen_last(disk, path, replay, _scaled(0, segment_bytes))
             undo.callback(current.close)
-            _make_reserve(disk, path, reserve_bytes)
+            _grow_reserve(disk, path, _scaled(0, reserve_bytes))
             undo.pop_all()
-        return Wal(disk, path, lock, current, replay, segment_bytes=segment_bytes, hit=hit), state
+        limits = {"segment_bytes": segment_bytes, "reserve_bytes": reserve_bytes}
+        return Wal(disk, path, lock, current, replay, hit=hit, **limits), state
 
     # -- writing ---------------------------------------------------------------------------------
 
@@ -202,7 +214,8 @@ class Wal:
     def prepare(self) -> bool:
         """Do a millisecond or two of work that speeds up later writes. False if there is none.
 
-        A step zeroes preallocated space or, once the segment is half full, creates the next one.
+        A step grows the reserve, zeroes preallocated space or, once the segment is half full,
+        creates the next one.
         """
         return self._guarded(self._prepare)
 
@@ -276,6 +289,10 @@ class Wal:
     # -- segments --------------------------------------------------------------------------------
 
     def _prepare(self) -> bool:
+        if (size := _scaled(self.database_bytes(), self._reserve_bytes)) > self._reserved:
+            self._reserved = size
+            _grow_reserve(self._disk, self._path, size)
+            return True
         current = self._current
         if current.zero_ahead():
             current.sync()
@@ -291,7 +308,8 @@ class Wal:
         return False
 
     def _create_next(self) -> SegmentFile:
-        return SegmentFile.create(self._disk, self._join(_NEXT), self._segment_bytes)
+        size = _scaled(self.database_bytes(), self._segment_bytes)
+        return SegmentFile.create(self._disk, self._join(_NEXT), size)
 
     def _cut(self, room: int) -> None:
         """Sync the last segment, and continue in a new one with `room` bytes for records.
@@ -336,7 +354,12 @@ class Wal:
         return f"{self._path}/{name}"
 
 
-def _reopen_last(disk: Disk, path: str, replay: Replay, segment_bytes: int) -> SegmentFile:
+def _scaled(database_bytes: int, limit: int) -> int:
+    """The next power of two above the database's size, so that a file's size rarely changes."""
+    return min(limit, max(SMALLEST_BYTES, 1 << database_bytes.bit_length()))
+
+
+def _reopen_last(disk: Disk, path: str, replay: Replay, size_min: int) -> SegmentFile:
     """Open the last segment, and durably truncate it after the last valid record."""
     for name in disk.list(path):
         if name.endswith(".tmp"):
@@ -344,11 +367,12 @@ def _reopen_last(disk: Disk, path: str, replay: Replay, segment_bytes: int) -> S
     name = f"{path}/{replay.segments[-1].name}"
     file = disk.open(name)
     try:
+        size = max(file.size(), size_min)
         if replay.torn is not None:
             _log.warning("wal: torn tail cut: file=%s %s", name, replay.torn)
             _keep_broken(disk, name)
             file.truncate(replay.end)
-        file.preallocate(segment_bytes)
+        file.preallocate(size)
         file.sync()
         disk.sync_dir(path)
     except BaseException:
@@ -357,21 +381,24 @@ def _reopen_last(disk: Disk, path: str, replay: Replay, segment_bytes: int) -> S
     return SegmentFile(file, position=replay.end, crc=replay.crc)
 
 
-def _make_reserve(disk: Disk, directory: str, size: int) -> None:
-    path = f"{directory}/{_RESERVE}"
-    if size == 0 or disk.exists(path):
+def _grow_reserve(disk: Disk, directory: str, size: int) -> None:
+    """The reserve stays as it is unless there is room to spare: it must not fill the disk."""
+    if size == 0:
         return
-    file = disk.open(path, create=True)
-    try:
-        file.preallocate(size)
-        file.sync()
-    except OSError as error:
-        if error.errno != errno.ENOSPC:
-            raise
+    path = f"{directory}/{_RESERVE}"
+    with closing(disk.open(path, create=not disk.exists(path))) as file:
+        if (missing := size - file.size()) <= 0:
+            return
+        try:
+            if disk.free_bytes(directory) >= 2 * missing:
+                file.preallocate(size)
+                file.sync()
+                return
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            disk.remove(path)  # The failed allocation may have taken all the free space.
         _log.warning("wal: not enough space for the %d-byte reserve file", size)
-        disk.remove(path)
-    finally:
-        file.close()
 
 
 def _lock(disk: Disk, path: str) -> DiskLock:

@@ -18,7 +18,7 @@ from tests.cluster.harness import ROOT, Cluster, Member, wait_until
 
 CONFIG = ROOT / "cluster-configs" / "chaos.toml"
 SMALL_DISK_BYTES = 224 << 20
-"""The WAL preallocates 64 MiB for its first segment and another 64 MiB for its reserve."""
+"""Room for a full-sized WAL segment and reserve, of 64 MiB each."""
 STATUS_TIMEOUT_SECONDS = 1.0
 HEALTHY_SECONDS = 60.0
 

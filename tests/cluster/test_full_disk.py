@@ -15,7 +15,6 @@ from tests.cluster.harness import Cluster, Member, wait_until
 NewCluster = Callable[..., Cluster]
 
 DISK_BYTES = 200 << 20
-"""The WAL preallocates 64 MiB for its first segment and another 64 MiB for its reserve."""
 VALUE = b"x" * 50_000
 
 

@@ -102,7 +102,7 @@ async def test_data_outlives_the_block(tmp_path: Path, caplog: pytest.LogCapture
 
 
 @pytest.mark.parametrize("name", ["data", "a,b", "long" * 40], ids=["short", "comma", "long"])
-def test_a_lone_member_is_private(tmp_path: Path, name: str) -> None:
+def test_a_lone_member_is_private_and_small(tmp_path: Path, name: str) -> None:
     with esker.serve(tmp_path / name) as member, member.connect_blocking() as kv:
         kv.put("color", "red")
         folder = Path(member.endpoint.removeprefix("unix://")).parent
@@ -116,6 +116,7 @@ def test_a_lone_member_is_private(tmp_path: Path, name: str) -> None:
         ]
         assert not [line for line in tcp if any(f"[{line.split()[9]}]" in each for each in files)]
     assert not folder.is_symlink()
+    assert sum(each.stat().st_size for each in tmp_path.rglob("*")) < 3 << 20
 
 
 def test_two_directories_are_two_clusters(tmp_path: Path) -> None:

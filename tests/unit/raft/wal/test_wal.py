@@ -259,8 +259,43 @@ def test_a_log_opens_without_room_for_its_reserve(
     create(disk).close()
     disk.free = 10
     wal, _ = Wal.open(disk, PATH, segment_bytes=SEGMENT_BYTES, reserve_bytes=5000)
-    assert "reserve" not in disk.list(PATH)
+    assert disk.free == 10
     assert "not enough space" in caplog.text
+    wal.close()
+
+
+def sizes(disk: FaultyDisk, wal: Wal) -> list[float]:
+    """In MiB, once the log is idle: the segments, the next one if it exists, and the reserve."""
+    while wal.prepare():
+        pass
+    return [disk.size(f"{PATH}/{name}") / (1 << 20) for name in disk.list(PATH)]
+
+
+def test_segments_and_the_reserve_grow_with_the_database(disk: FaultyDisk) -> None:
+    limits = {"segment_bytes": 4 << 20, "reserve_bytes": 8 << 20}
+    wal = Wal.create(disk, PATH, b"", **limits)
+    assert sizes(disk, wal) == [1, 1]
+    written = entries(1, 2, size=600_000)
+    wal.database_bytes = lambda: 1_500_000
+    wal.append(HardState(1, 1, 0), written[:1], None, sync=True)
+    assert sizes(disk, wal) == [1, 2, 2]
+    wal.database_bytes = lambda: 1 << 40
+    written[1:] = entries(2, 2, size=1_500_000)
+    wal.append(HardState(1, 1, 0), written[1:], None, sync=True)
+    assert sizes(disk, wal) == [1, 2, 4, 8]
+    wal.close()
+    disk.crash()
+    wal, state = Wal.open(disk, PATH, **limits)
+    assert state.entries == written
+    assert sizes(disk, wal) == [1, 2, 1, 8]
+    wal.close()
+
+
+def test_a_reserve_without_room_to_grow_keeps_its_size(disk: FaultyDisk) -> None:
+    wal = Wal.create(disk, PATH, b"")
+    disk.free, wal.database_bytes = 5000, lambda: 1 << 40
+    assert (sizes(disk, wal), disk.free) == ([1, 1], 5000)
+    wal.append(HardState(1, 1, 0), entries(1, 1), None, sync=True)
     wal.close()
 
 
