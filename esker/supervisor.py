@@ -87,7 +87,15 @@ def socket_folder(data_dir: Path) -> Path:
 def make_folder(data_dir: Path) -> None:
     """Create the `serve` folder, which only its owner may enter, and its link. Raises OSError."""
     folder, link = data_dir / FOLDER, socket_folder(data_dir)
-    data_dir.mkdir(0o700, parents=True, exist_ok=True)
+    for directory in reversed((data_dir, *data_dir.parents)):
+        if not directory.exists():
+            directory.mkdir(0o700, exist_ok=True)
+            # Otherwise a power failure could lose the directory, and a synced WAL with it.
+            parent = os.open(directory.parent, os.O_RDONLY)
+            try:
+                os.fsync(parent)
+            finally:
+                os.close(parent)
     folder.mkdir(0o700, exist_ok=True)
     if folder.stat().st_uid != os.geteuid():
         raise PermissionError(f"{folder} belongs to user {folder.stat().st_uid}")
@@ -143,23 +151,35 @@ class Supervisor:
         that connects meanwhile is never accepted, and starts a new supervisor afterwards.
         """
         self._add(first)
+        control = self._control_inode()
         while self._poll([self._listener, *self._programs]):
             if self._start_at is not None and time.monotonic() >= self._start_at:
-                if not (self._data_dir / FOLDER / CONTROL).exists():
+                if self._control_inode() != control:
                     return  # The directory was replaced. The programs start again in the new one.
                 self._start()
             elif self._start_at is None and not self._pipes:
                 self._schedule_restart()
         self._stop()
 
+    def _control_inode(self) -> int:
+        with suppress(FileNotFoundError):
+            return (self._data_dir / FOLDER / CONTROL).stat().st_ino
+        return 0
+
     def _start(self) -> None:
-        make_folder(self._data_dir)
-        self._member.launch({"_ESKER_EMBEDDED": "1"}, output=PIPE)
+        self._backoff.started()
+        try:
+            make_folder(self._data_dir)
+            self._member.launch({"_ESKER_EMBEDDED": "1"}, output=PIPE)
+        except OSError as error:
+            self._start_at = time.monotonic() + self._backoff.next_delay()
+            self._log("error", f"cannot start the member: {error}")
+            self._publish(self._state._replace(error=str(error)))
+            return
         process = self._member.process
         assert process and process.stdout and process.stderr
         self._pipes = {process.stdout: Lines(), process.stderr: Lines()}
         self._errors, self._start_at = [], None
-        self._backoff.started()
         self._publish(self._state._replace(pid=process.pid))
 
     def _schedule_restart(self) -> None:

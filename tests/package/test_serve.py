@@ -194,6 +194,23 @@ def test_a_lone_members_directory_is_not_part_of_a_cluster(tmp_path: Path) -> No
         three(tmp_path)[0].start()
 
 
+def test_a_lone_member_is_restored_from_a_snapshot(tmp_path: Path) -> None:
+    def eskerctl(*arguments: str) -> None:
+        subprocess.run([sys.executable, "-m", "esker.ctl", *arguments], cwd=ROOT, check=True)
+
+    data, file = tmp_path / "data", str(tmp_path / "backup.db")
+    with esker.serve(data) as member, member.connect_blocking() as kv:
+        kv.put("color", "red")
+        eskerctl(f"--endpoints={member.endpoint}", "snapshot", "save", file)
+        kv.put("color", "green")
+    shutil.rmtree(data / "member")
+    url = f"http://127.0.0.1:{free_port()}"
+    peer = f"--initial-cluster=default={url}", f"--initial-advertise-peer-urls={url}"
+    eskerctl("snapshot", "restore", file, f"--data-dir={data}", *peer)
+    with esker.serve(data) as member, member.connect_blocking() as kv:
+        assert kv.get("color").value == b"red"
+
+
 def test_conflicting_settings_raise_and_do_no_harm(tmp_path: Path) -> None:
     with esker.serve(tmp_path, max_txn_ops=9) as member:
         pid = member.pid
