@@ -72,6 +72,8 @@ nav:
   - Python:
       - client.md
       - recipes.md
+      - embedding.md
+      - testing.md
       - client-reference.md
   - Replace etcd:
       - esker-or-etcd.md
