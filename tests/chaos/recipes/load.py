@@ -7,16 +7,22 @@ import json
 import signal
 import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
 from tests.chaos.history import History
+from tests.chaos.links import STRANGER, Links
 from tests.chaos.load import Addresses, Load, Watcher, Worker, Writer
 from tests.chaos.recipes.checks import CONSTANT, NAMESPACE
 from tests.chaos.recipes.replica import ENDING_SECONDS, TTL
 from tests.cluster.client import NO_RESPONSE, ApiError, Client
 from tests.cluster.harness import ROOT
+
+RESET_SHARE = 0.02
+"""The share of responses that are lost with their connection. A member's fault rarely comes between
+a write and its response, and a run without this passes even if `update` has no receipts.
+"""
 
 
 class Supervisor(Worker):
@@ -29,7 +35,7 @@ class Supervisor(Worker):
 
     def turn(self) -> None:
         name = f"{self.name}.{next(self._lives)}"
-        urls = sorted(self.addresses.shuffled(self.chance), key=lambda url: url != self._home)
+        urls = [self._home, *self.addresses.shuffled(self.chance)]
         command = [sys.executable, "-m", "tests.chaos.recipes.replica", name, *urls]
         notes, log = self._root / f"{name}.jsonl", self._root / f"{name}.log"
         with notes.open("ab") as output, log.open("ab") as errors:
@@ -87,13 +93,19 @@ class RecipeLoad(Load):
 
     def __init__(self, addresses: Addresses, history: History, *, seed: int, root: Path) -> None:
         self.history, self.addresses = history, addresses
+        self._exits = ExitStack()
+        self._links = self._exits.enter_context(closing(Links(dict, seed)))
+        relays = Addresses(
+            {each: self._links.add(each, url) for each, url in addresses.urls.items()}
+        )
+        self._links.lose([(each, STRANGER) for each in relays.urls], 0, RESET_SHARE)
 
-        def create(kind: type[Worker], name: str, **options: Any) -> Any:
-            return kind(name, f"{seed} {name}", addresses, history, **options)
+        def create(kind: type[Worker], name: str, to: Addresses = addresses, **options: Any) -> Any:
+            return kind(name, f"{seed} {name}", to, history, **options)
 
         self.watchers = [create(Watcher, "watch", home="n1", start=2)]
         self._supervisors = [
-            create(Supervisor, f"r{n}", home=url, root=root, is_spared=n == 0)
+            create(Supervisor, f"r{n}", relays, home=url, root=root, is_spared=n == 0)
             for n, url in enumerate(addresses.urls.values())
         ]
         writer = create(Writer, "w", pause_seconds=0.1, epochs=0)
@@ -104,7 +116,12 @@ class RecipeLoad(Load):
             client.put(NAMESPACE + b"flags/constant", CONSTANT)
         super().start()
 
+    def stop(self) -> None:
+        with self._exits:
+            super().stop()
+
     def stop_writing(self) -> None:
+        self._links.heal()
         for worker in self.workers:
             worker.over.set()
         for supervisor in self._supervisors:

@@ -1,4 +1,4 @@
-"""A program that uses every recipe at once: `python -m tests.chaos.recipes.replica NAME URL...`.
+"""A program that uses every recipe at once. Its arguments are a name, its home, and all endpoints.
 
 It prints a line of JSON for everything that a recipe tells it. When its input ends, it waits for
 the schedule and its mirrors to catch up, and drains the queue. It exits with an error if they do
@@ -40,10 +40,10 @@ def note(*words: object) -> None:
 
 
 class Replica:
-    def __init__(self, name: str, urls: list[str]) -> None:
+    def __init__(self, name: str, home: str, urls: list[str]) -> None:
         self.name, self.chance = name, random.Random(name)
         self.kv = esker.connect(urls, **OPTIONS)
-        self.pinned = esker.connect(urls[0], **OPTIONS)
+        self.pinned = esker.connect(home, **OPTIONS)
         """It cannot fail over, so it loses its locks, and compactions overtake its mirror."""
         self.queues = [self.kv.queue("jobs"), self.pinned.queue("jobs")]
         self.tokens = (f"{name}:{number}" for number in itertools.count())
@@ -175,4 +175,4 @@ class Replica:
 
 if __name__ == "__main__":
     logging.basicConfig(format="%(asctime)s %(message)s")
-    asyncio.run(Replica(sys.argv[1], sys.argv[2:]).run())
+    asyncio.run(Replica(sys.argv[1], sys.argv[2], sys.argv[3:]).run())
