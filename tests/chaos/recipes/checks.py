@@ -11,7 +11,7 @@ Each check yields its violations, and counts what it has seen. The notes are
 from __future__ import annotations
 
 import bisect
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -105,14 +105,19 @@ def check_update(evidence: Evidence) -> Iterator[str]:
                 yield f"{token} returned a list of {calls[token][1]}, but wrote one of {length}"
 
 
+def epoch_of(token: str) -> str:
+    return token.partition("@")[2]
+
+
 def check_add(evidence: Evidence) -> Iterator[str]:
-    calls = evidence.calls("add").values()
-    totals = Counter(total for outcome, total in calls if outcome == "ok")
-    final = sum(int(row.value) for row in evidence.final("counter").values())
-    most = sum(outcome != "rejected" for outcome, _ in calls)
-    if not max(totals, default=0) <= final <= most:
-        yield f"the counter is {final}, after {totals.total()} to {most} increments"
-    yield from (f"{count} calls returned {total}" for total, count in totals.items() if count > 1)
+    """With one counter for the whole run, the unknown outcomes would hide repeated increments."""
+    finals, counters = evidence.final("counters/"), defaultdict(list)
+    for token, (outcome, total) in evidence.calls("add").items():
+        counters[f"counters/{epoch_of(token)}"] += [total] * (outcome != "rejected")
+    for key, totals in counters.items():
+        final, known = int(finals[key].value) if key in finals else 0, list(filter(None, totals))
+        if not max(known, default=0) <= final <= len(totals) or len(set(known)) < len(known):
+            yield f"{key} is {final}, after calls that returned {totals}"
 
 
 def _holders(rows: Rows, name: str, limit: int) -> list[str]:

@@ -20,7 +20,7 @@ from contextlib import suppress
 
 import esker
 from esker.client import Error, Job, Lock, Mirror, OutcomeUnknown, op
-from tests.chaos.recipes.checks import ATTEMPTS, CONSTANT, NAMESPACE, PERMITS
+from tests.chaos.recipes.checks import ATTEMPTS, CONSTANT, NAMESPACE, PERMITS, epoch_of
 
 TTL = 2
 """Shorter than many faults and freezes."""
@@ -46,7 +46,8 @@ class Replica:
         self.pinned = esker.connect(home, **OPTIONS)
         """It cannot fail over, so it loses its locks, and compactions overtake its mirror."""
         self.queues = [self.kv.queue("jobs"), self.pinned.queue("jobs")]
-        self.tokens = (f"{name}:{number}" for number in itertools.count())
+        self.tokens = (f"{name}:{n}@{time.monotonic() // 1:.0f}" for n in itertools.count())
+        """Each is unique, and ends with the epoch whose list and counter its call uses."""
         self.is_over = False
 
     async def run(self) -> None:
@@ -123,16 +124,16 @@ class Replica:
                 look(mirror)
 
     async def update(self) -> None:
-        """The value lists the calls that were applied. A new key now and then keeps it short."""
+        """The value lists the calls that were applied."""
 
         async def append(token: str) -> int:
-            key, word = f"lists/{time.monotonic() // 2:.0f}", f" {token}".encode()
+            key, word = f"lists/{epoch_of(token)}", f" {token}".encode()
             return len((await self.kv.update(key, lambda old: (old or b"") + word)).split())
 
         await self.call("update", append)
 
     async def add(self) -> None:
-        await self.call("add", lambda _: self.kv.add("counter"))
+        await self.call("add", lambda token: self.kv.add(f"counters/{epoch_of(token)}"))
 
     async def enter(self) -> None:
         kv = self.chance.choice([self.kv, self.pinned])
