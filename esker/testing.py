@@ -32,15 +32,7 @@ from typing import Self
 from urllib.parse import urlsplit
 
 from esker.awaitable import Fault, in_thread
-from esker.client import (
-    BlockingClient,
-    Compacted,
-    Error,
-    Unavailable,
-    connect_blocking,
-    messages,
-    rpcs,
-)
+from esker.client import BlockingClient, Error, Unavailable, connect_blocking, messages, rpcs
 from esker.launcher import MemberProcess, as_flags, initial_cluster
 from esker.node.net import partition
 from esker.snapshots.download import download
@@ -158,10 +150,7 @@ class Member(MemberProcess):
     def compact(self) -> int:
         """Discard all history before the current revision, and return that revision."""
         with self._connect() as client:
-            revision = client.call(rpcs.RANGE, messages.RangeRequest(b"\0")).header.revision
-            with suppress(Compacted):  # Nothing was written since the last compaction.
-                client.call(rpcs.COMPACT, messages.CompactionRequest(revision, physical=True))
-        return revision
+            return client.compact(physical=True)
 
     def snapshot(self) -> Path:
         """Save a snapshot with every acknowledged write. The file is deleted with the cluster."""

@@ -105,7 +105,8 @@ class Retries:
         if isinstance(error, InvalidToken):
             return bool(self._settings.user)  # Users or roles have changed again since the login.
         if isinstance(error, UnsupportedForLearner):
-            return len(self._endpoints) > 1
+            # A member that repairs itself is a learner for a moment.
+            return len(self._endpoints) > 1 or not self._settings.fail_fast
         return isinstance(error, Unavailable)
 
     def _have_all_failed(self) -> bool:

@@ -139,10 +139,15 @@ class Arena:
 
     def wait_healthy(self) -> None:
         """Start the members that are down, and wait until all serve linearizable reads."""
-        for member in self.cluster:
-            if not member.running:
-                member.start()
-        self.cluster.wait_healthy(HEALTHY_SECONDS)
+
+        def are_healthy() -> bool:
+            # A member may still be exiting because of the last fault. `close` reports any other.
+            for member in self.cluster:
+                if not member.running:
+                    member.start()
+            return all(member.client.healthy() for member in self.cluster)
+
+        wait_until("all members are healthy", are_healthy, HEALTHY_SECONDS)
 
     def call(self, member: Member, path: str, body: dict[str, Any], seconds: float = 15.0) -> Any:
         client = member.connect(seconds)

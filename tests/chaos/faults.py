@@ -349,7 +349,7 @@ def die_at(name: str) -> Fault:
     def at_failpoint(arena: Arena) -> Iterator[str]:
         if name.startswith("wal.") and name.endswith("_cut"):
             raise FaultUnsupported(
-                "a segment is full after 64 MiB; see tests/cluster/test_failpoints.py"
+                "a segment takes megabytes to fill; see tests/cluster/test_failpoints.py"
             )
         victim = arena.random_member()
         times = arena.chance.randrange(1, 20) if area in ("apply", "backend", "wal") else 1

@@ -268,3 +268,12 @@ def test_importing_the_client_does_not_import_the_server() -> None:
         "esker.node.net.tls_trust",
     }
     assert not {"aiohttp", "lmdb", "click", "cryptography", "dns", "h2"} & set(loaded)
+
+
+async def test_a_patient_client_waits_for_its_only_member_to_vote_again(server: StubServer) -> None:
+    learner = Abort(9, STATUSES[member_errors.UnsupportedForLearner].text)
+    server.scripts = [[learner], [learner], [m.PutResponse(5)]]
+    async with connect(server.endpoint) as kv:
+        with pytest.raises(client.UnsupportedForLearner):
+            await kv.put("a", "b")
+        assert (await kv.with_options(fail_fast=False).put("a", "b")).revision == 5
