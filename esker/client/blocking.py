@@ -174,7 +174,10 @@ class BlockingLock(Twin[Lock]):
         super().__init__(runner, inner)
         self.key, self.revision, self.held = inner.key, inner.revision, inner.held
         self.acquired_revision = inner.acquired_revision
-        self.lease = BlockingLease(runner, inner.lease)
+
+    @property
+    def lease(self) -> BlockingLease:
+        return BlockingLease(self._runner, self._inner.lease)
 
     check = passing(Lock.check)
     wait = calling(Lock.wait)
@@ -216,7 +219,7 @@ def _watching(
 
 async def _lead_in_thread(work: Callable[[BlockingLock], object], lock: BlockingLock) -> None:
     """A thread cannot be canceled. Instead, its calls to the client raise LockLost."""
-    loop, lease = asyncio.get_running_loop(), lock._inner.lease
+    loop, lease = asyncio.get_running_loop(), lock._inner._lease
     ended: asyncio.Future[BaseException | None] = loop.create_future()
 
     def run() -> None:

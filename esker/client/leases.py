@@ -17,7 +17,12 @@ from esker.client.channel import Channel
 from esker.client.errors import Error, LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable
 from esker.client.settings import log
 from esker.node.api import rpcs
-from esker.node.api.messages import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest
+from esker.node.api.messages import (
+    LeaseGrantRequest,
+    LeaseKeepAliveRequest,
+    LeaseRevokeRequest,
+    TxnRequest,
+)
 
 _RENEWALS_PER_TTL = 3
 _ATTEMPTS_PER_TTL = 5
@@ -33,11 +38,13 @@ _revocations: set[asyncio.Task[None]] = set()
 
 
 class Spare(NamedTuple):
-    """A lease that has no keys, and is not renewed. Another block may take it while it is young."""
+    """A lease as it was granted. While it is young, one block after another may use it, which
+    nearly halves the time of a short lock or job. It then expires, without keys.
+    """
 
     id: int
     ttl: int
-    renewed_at: float
+    granted_at: float
     epoch: int
 
 
@@ -49,18 +56,19 @@ class Lease:
         ttl: The granted TTL in seconds. The cluster raises a very short one to its minimum.
     """
 
-    def __init__(self, channel: Channel, lease_id: int, ttl: int, lost: type[LeaseLost]) -> None:
-        self.id, self.ttl = lease_id, ttl
-        self._channel = channel._hurried(ttl / _ATTEMPTS_PER_TTL).with_options(retry_timeout=None)
+    def __init__(self, channel: Channel, granted: Spare, lost: type[LeaseLost]) -> None:
+        self.id, self.ttl = granted.id, granted.ttl
+        self._client, self._granted = channel, granted
         self._lost = lost
         self._loop, self._pid = asyncio.get_running_loop(), os.getpid()
         self._revoke_seconds: float | None = None
-        self._renewed_at = 0.0
+        self._renewed_at = granted.granted_at
         self._scope: asyncio.Timeout | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._reason = ""
         self._cause: BaseException | None = None
         self._spares: list[Spare] | None = None
+        self._clearing: TxnRequest | None = None
 
     def check(self) -> None:
         """Raise LeaseLost if the lease is no longer safe to rely on.
@@ -78,6 +86,10 @@ class Lease:
         self.check()
         await asyncio.wait(self._tasks, return_when=asyncio.FIRST_COMPLETED)
         self.check()
+
+    @property
+    def _channel(self) -> Channel:
+        return self._client._hurried(self.ttl / _ATTEMPTS_PER_TTL)
 
     @property
     def _deadline(self) -> float:
@@ -102,9 +114,13 @@ class Lease:
             self._reason, self._cause = reason, cause or self._cause
             self._loop.call_soon_threadsafe(self._interrupt_at, 0)
 
+    def _recycle(self, spares: list[Spare], clearing: TxnRequest | None = None) -> None:
+        """At the end, join `spares` if still young. `clearing` deletes the lease's last keys."""
+        self._spares, self._clearing = spares, clearing
+
     def _on_restore(self) -> None:
         """Even if the snapshot has the lease, it may lack its keys, or have an older claim."""
-        self._lose(self._channel._history.problem)
+        self._lose(self._client._history.problem)
 
     def _interrupt_at(self, when: float) -> None:
         if self._scope is not None and not self._scope.expired():
@@ -116,7 +132,7 @@ class Lease:
             await asyncio.sleep(sent_at + self.ttl / _RENEWALS_PER_TTL - self._loop.time())
             sent_at = self._loop.time()
             try:
-                if not await self._renew(self._channel):
+                if not await self._renew(self._channel.with_options(retry_timeout=None)):
                     return _GONE
             except Error as error:
                 self._cause = error  # The next renewal may still come in time.
@@ -137,16 +153,17 @@ class Lease:
         return True
 
     async def _end(self) -> None:
-        """Stop the background tasks, and revoke the lease, unless it is to join `_spares`."""
-        self._channel._history.observers.discard(self._on_restore)
+        """Stop the background tasks, and revoke the lease, unless it is recycled."""
+        self._client._history.observers.discard(self._on_restore)
         if self._pid != os.getpid():
             return
-        is_lost, self._reason = bool(self._reason), self._reason or "its block has ended"
+        if self._reason or not is_young(self._granted, self._client):
+            self._spares = None
+        self._reason = self._reason or "its block has ended"
         for task in self._tasks:
             task.cancel()
-        if self._spares is not None and not is_lost:
-            epoch = self._channel._history.epoch
-            self._spares.append(Spare(self.id, self.ttl, self._renewed_at, epoch))
+        if self._spares is not None and self._clearing is None:
+            self._spares.append(self._granted)
             return
         revoking = asyncio.create_task(self._revoke())
         _revocations.add(revoking)
@@ -160,6 +177,11 @@ class Lease:
             raise
 
     async def _revoke(self) -> None:
+        if self._spares is not None and self._clearing is not None:
+            with suppress(Error):
+                await self._channel.with_options(retry_timeout=0)._call(rpcs.TXN, self._clearing)
+                self._spares.append(self._granted)
+                return
         remaining = max(0, self._deadline - self._loop.time())
         channel = self._channel.with_options(retry_timeout=min(remaining, _REVOKE_SECONDS))
         try:
@@ -181,8 +203,13 @@ async def grant(channel: Channel, ttl: int) -> Spare:
 
 def is_young(spare: Spare, channel: Channel) -> bool:
     """Whether a lease's first renewal would not be due yet."""
-    age = asyncio.get_running_loop().time() - spare.renewed_at
+    age = asyncio.get_running_loop().time() - spare.granted_at
     return age <= spare.ttl / _RENEWALS_PER_TTL and spare.epoch == channel._history.epoch
+
+
+def spares_of(channel: Channel, ttl: int) -> list[Spare]:
+    spares: list[Spare] = channel._pool.shared.setdefault((Spare, channel.endpoints, ttl), [])
+    return spares
 
 
 def check_seconds(name: str, seconds: object) -> None:
@@ -206,8 +233,7 @@ async def hold_lease(
     while spares and not is_young(spares[-1], channel):
         spares.pop()
     granted = spares.pop() if spares else await grant(granter or channel, ttl)
-    lease = Lease(channel, granted.id, granted.ttl, lost)
-    lease._renewed_at = granted.renewed_at
+    lease = Lease(channel, granted, lost)
     channel._history.observers.add(lease._on_restore)
     try:
         if not is_young(granted, channel):

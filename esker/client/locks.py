@@ -14,7 +14,7 @@ from esker.client.channel import Channel
 from esker.client.claims import claims_in, key_of, nearest
 from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Rejected, Unavailable
 from esker.client.fence import fenced
-from esker.client.leases import Lease, hold_lease
+from esker.client.leases import Lease, hold_lease, spares_of
 from esker.client.op import Condition, Data, TxnResult
 from esker.client.ticks import Missed, Tick, ticks
 from esker.client.watch import Watch
@@ -30,6 +30,8 @@ _POLL_SECONDS = 2.0
 """A waiter also reads this often, because a sick member just leaves its watch silent."""
 _UNWATCHED_SECONDS = 0.05
 """A lock that is released sooner needs no watch. Its writes are fenced anyway."""
+_BUSY_SECONDS, _BUSY_UNTIL = 0.02, object()
+"""Only locks that follow each other this closely pass their lease on. Others leave nothing."""
 _SEMAPHORE = re.compile(rb"semaphore of ([0-9]+)")
 """The value of a claim with a limit above 1."""
 
@@ -42,16 +44,21 @@ class Lock:
         revision: The fencing token. Every later holder has a higher one, so another system can
             reject the requests of a holder that was paused for too long.
         acquired_revision: The cluster's revision when it was acquired.
-        lease: Its lease. Keys that are attached to it are deleted when the lock is released.
     """
 
     def __init__(
         self, channel: Channel, name: bytes, key: bytes, revision: int, lease: Lease
     ) -> None:
-        self.key, self.revision, self.lease = key, revision, lease
+        self.key, self.revision, self._lease = key, revision, lease
         self.acquired_revision = 0
         self._channel, self._name = channel, name
-        self._watching = lease._guard(_until_deleted(channel, self))
+        self._is_lease_shared = False
+
+    @property
+    def lease(self) -> Lease:
+        """Its lease. Keys that are attached to it are deleted when the lock is released."""
+        self._is_lease_shared = True
+        return self._lease
 
     @property
     def held(self) -> Condition:
@@ -62,15 +69,15 @@ class Lock:
 
     def check(self) -> None:
         """Raise LockLost if the lock is no longer safe to rely on; see `Lease.check`."""
-        self.lease.check()
+        self._lease.check()
 
     async def wait(self) -> None:
         """Wait until the lock is lost. Use it in a block that has nothing else to do."""
-        await self.lease.wait()
+        await self._lease.wait()
 
     async def proclaim(self, value: Data) -> None:
         """Change the value that observers of an election see. Raises LockLost."""
-        request = op.txn(when=[self.held], then=[op.put(self.key, value, lease=self.lease)])
+        request = op.txn(when=[self.held], then=[op.put(self.key, value, lease=self._lease)])
         if not (await self._channel._call(rpcs.TXN, request)).succeeded:
             self._lose()
 
@@ -91,6 +98,10 @@ class Lock:
         key = b"%b.ticks/%b" % (self._name, op.to_bytes(name))
         return ticks(self._channel, self, key, name, every=every, offset=offset, missed=missed)
 
+    def _watch_key(self) -> None:
+        """Interrupt the block if the key is deleted."""
+        self._watching = self._lease._guard(_until_deleted(self._channel, self))
+
     @contextmanager
     def _fenced(self) -> Iterator[None]:
         with fenced(self._channel._pool, self._name, self):
@@ -99,14 +110,14 @@ class Lock:
 
     def _check_in_this_process(self) -> None:
         """The child of a fork sees no renewals, so only the cluster can check its writes."""
-        if self.lease._pid == os.getpid():
+        if self._lease._pid == os.getpid():
             self.check()
 
     def _lose(self) -> NoReturn:
         reason = f"the key {self.key!r} was deleted"
-        if self.lease._pid == os.getpid():
-            self.lease._lose(reason)
-        raise self.lease._lost(reason)
+        if self._lease._pid == os.getpid():
+            self._lease._lose(reason)
+        raise self._lease._lost(reason)
 
 
 @asynccontextmanager
@@ -117,13 +128,16 @@ async def hold_lock(
     if not isinstance(limit, int) or limit < 1:
         raise ValueError(f"`limit` must be a whole number from 1 up, not {limit!r}")
     value = b"semaphore of %d" % limit if limit > 1 else value
-    started = asyncio.get_running_loop().time()
+    loop, shared = asyncio.get_running_loop(), channel._pool.shared
+    started = loop.time()
+    is_busy = started < shared.get(_BUSY_UNTIL, 0)
     seconds = channel.settings.timeout if wait == 0 else wait and max(wait, ENTRY_SECONDS_MIN)
     # Leave time for a second member.
     entering = channel._hurried(seconds / 2) if seconds and len(channel.endpoints) > 1 else channel
     entry, ahead = asyncio.timeout(seconds), None
+    spares = spares_of(channel, ttl)
     try:
-        async with entry, hold_lease(channel, ttl, LockLost, entering) as lease:
+        async with entry, hold_lease(channel, ttl, LockLost, entering, spares) as lease:
             lease._revoke_seconds = None if wait is None else _WITHDRAW_SECONDS
             key = key_of(name, lease.id)
             found = await _enter_queue(entering, key, value, lease, _look(name, key, limit))
@@ -137,14 +151,18 @@ async def hold_lock(
                         break
                     ahead = claims[0]
                     entry.reschedule(None if wait is None else started + wait)
-                    await _until_fewer(patient, claims, limit, found.revision)
+                    await _until_fewer(patient, lock, claims, limit, found.revision)
                 look = op.txn(then=_look(name, key, limit, before=lock.revision))
                 found = TxnResult.of(await patient.call(rpcs.TXN, look))
             lease.check()
             entry.reschedule(None)
             lock.acquired_revision, lease._revoke_seconds = found.revision, None
+            lock._watch_key()
             with lock._fenced():
                 yield lock
+            if is_busy and not lock._is_lease_shared:
+                lease._recycle(spares, op.txn(when=[lock.held], then=[op.delete(key)]))
+        shared[_BUSY_UNTIL] = loop.time() + _BUSY_SECONDS
     except TimeoutError:
         if not entry.expired():
             raise  # It is the block's own.
@@ -190,20 +208,24 @@ async def _claims_ahead(
     return claims
 
 
-async def _until_fewer(channel: Channel, claims: list[KeyValue], limit: int, revision: int) -> None:
+async def _until_fewer(
+    channel: Channel, lock: Lock, claims: list[KeyValue], limit: int, revision: int
+) -> None:
     """Wait until fewer than `limit` are left of the `claims` that existed at `revision`."""
     left = {claim.key for claim in claims}
     first, end = min(left), max(left) + b"\0" if len(left) > 1 else b""
-    reader = channel._hurried(_POLL_SECONDS).with_options(retry_timeout=2 * _POLL_SECONDS)
     async with aclosing(_deletions(channel, first, end, revision)) as watch:
         while len(left) >= limit:
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_SECONDS):
                     left.discard((await anext(watch)).kv.key)
-            except TimeoutError:
-                with suppress(Unavailable):
-                    now = await reader.call(rpcs.RANGE, RangeRequest(first, end, keys_only=True))
-                    left &= {pair.key for pair in now.kvs}
+                continue
+            reader = channel._hurried(_POLL_SECONDS).with_options(retry_timeout=2 * _POLL_SECONDS)
+            poll = op.txn(when=[lock.held], then=[RangeRequest(first, end, keys_only=True)])
+            with suppress(Unavailable):
+                if not (now := TxnResult.of(await reader.call(rpcs.TXN, poll))):
+                    lock._lose()
+                left &= {pair.key for pair in now.found(0) if pair.create_revision <= revision}
 
 
 async def _until_deleted(channel: Channel, lock: Lock) -> str:

@@ -20,7 +20,7 @@ from esker.client.backlog import ATTEMPTS, ID, JOB, LOCK, Backlog, end_of, key_o
 from esker.client.batches import Batcher, Entry, settle, waiting_in
 from esker.client.channel import Channel
 from esker.client.errors import Error, JobLost, QueueEmpty, RequestTooLarge, Unavailable
-from esker.client.leases import Lease, Spare, check_seconds, grant, hold_lease
+from esker.client.leases import Lease, check_seconds, grant, hold_lease, spares_of
 from esker.client.locks import Lock
 from esker.client.op import Condition, Data, Operation, TxnResult, to_bytes
 from esker.client.receipts import commit
@@ -166,7 +166,7 @@ class Queue:
         backlog = self._backlog
         if backlog is None or backlog.loop is not loop:
             backlog = self._backlog = Backlog(channel, self._name)
-        spares: list[Spare] = channel._pool.shared.setdefault((Spare, channel.endpoints, ttl), [])
+        spares = spares_of(channel, ttl)
         deadline, is_delivered = loop.time() + (wait or 0), False
         while not is_delivered:
             fence.check(outer := fence.locks_of(channel._pool))
@@ -191,7 +191,7 @@ class Queue:
                             with suppress(Error):
                                 await self._fail(job, max_attempts, retry_after)
                             raise
-                    lease._spares = spares  # It has no keys. Otherwise, revoking it frees the job.
+                    lease._recycle(spares)  # On any other path, revoking it releases the job.
             except BaseException as error:
                 backlog.tried.discard(place)
                 backlog.forget()
@@ -227,7 +227,9 @@ class Queue:
                 value, revision = jobs[0].value, claims[0].create_revision
                 break
             version = sum(pair.version for pair in counters)
-        return Job(Lock(self._channel, claim, claim, revision, lease), place, value, version + 1)
+        lock = Lock(self._channel, claim, claim, revision, lease)
+        lock._watch_key()
+        return Job(lock, place, value, version + 1)
 
     async def _finish(self, job: Job, operations: list[Operation], *outer: fence.Held) -> None:
         keys = [key_of(self._name, kind, job._place) for kind in (LOCK, JOB, ATTEMPTS)]

@@ -45,3 +45,28 @@ async def test_a_full_semaphore_is_busy_and_another_limit_is_rejected(kv, other)
                 await slots.enter_async_context(other.lock("s", limit=limit, wait=0))
     async with kv.lock("s", limit=3, wait=0):
         assert await kv.count("s/", prefix=True) == 1
+
+
+async def test_short_locks_share_a_lease_unless_the_block_has_used_it(kv, monkeypatch):
+    monkeypatch.setattr("esker.client.locks._BUSY_SECONDS", 600)
+    keys = []
+    for is_used in (False, False, True, False):
+        async with kv.lock("s", ttl=600) as lock:
+            keys.append(lock.key)
+            if is_used:
+                await kv.put("attached", "", lease=lock.lease)
+        assert await kv.count("", prefix=True) == 0
+    assert keys[0] != keys[1] == keys[2] != keys[3]
+
+
+async def test_a_waiter_notices_that_its_claim_was_deleted(kv, other, monkeypatch):
+    monkeypatch.setattr("esker.client.locks._POLL_SECONDS", 0.2)
+    async with kv.lock("s"), AsyncExitStack() as stack:
+        waiter = asyncio.create_task(stack.enter_async_context(other.lock("s", ttl=600)))
+        await until_queued(kv, "s", 2)
+        async for pair in kv.range(
+            "s/", prefix=True, order="create_revision", reverse=True, limit=1
+        ):
+            await kv.delete(pair.key)
+        with pytest.raises(client.LockLost):
+            await waiter

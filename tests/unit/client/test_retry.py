@@ -260,6 +260,7 @@ def test_importing_the_client_does_not_import_the_server() -> None:
     allowed = ("esker.client", "esker.node.api", "esker.node.codec", "esker.node.http2")
     rest = {name for name in loaded if name.startswith("esker.") and not name.startswith(allowed)}
     assert rest == {
+        "esker.distributions",
         "esker.mvcc",
         "esker.mvcc.errors",
         "esker.mvcc.kv",
