@@ -103,6 +103,8 @@ def _peer_flags(name: str, peers: Mapping[str, str], given: Mapping[str, str]) -
     if not peers:
         listen = given.get("listen-peer-urls", "")
         return {"listen-peer-urls": listen, "initial-advertise-peer-urls": listen or NO_PEER_URL}
+    if not isinstance(peers, Mapping):
+        raise ValueError('`peers` must map names to addresses, as in {"a": "10.0.0.1:2380"}')
     if name not in peers:
         raise ValueError(f"name={name!r} is not one of the peers: {', '.join(peers)}")
     has_tls = "peer-cert-file" in given or values.BOOLEANS.get(given.get("peer-auto-tls", ""))

@@ -114,6 +114,8 @@ def read_log_line(line: str) -> tuple[str, str]:
         level, message = fields.pop("level"), fields.pop("msg")
     except (ValueError, TypeError, KeyError):  # A rejected flag, or a traceback.
         return "error", line
+    if level == "fatal" and "error" in fields:
+        return level, str(fields["error"])
     own = ("ts", "logger", "caller", "node")
     return level, " ".join([message, *(f"{k}={v}" for k, v in fields.items() if k not in own)])
 
@@ -185,11 +187,12 @@ class Supervisor:
     def _schedule_restart(self) -> None:
         code, delay = self._member.wait_exit(), self._backoff.next_delay()
         self._start_at = time.monotonic() + delay
-        self._log("warn", f"the member exited ({exit_reason(code)}); restarting in {delay:g} s")
         state = self._state._replace(pid=0, is_listening=False, is_ready=False)
         # A signal from outside says nothing about the next start.
         if not self._state.is_listening and code not in (0, -signal.SIGKILL, -signal.SIGTERM):
             state = state._replace(error="\n".join(self._errors) or exit_reason(code))
+        else:
+            self._log("warn", f"the member exited ({exit_reason(code)}); restarting in {delay:g} s")
         self._publish(state)
 
     def _stop(self) -> None:

@@ -1,12 +1,13 @@
 """A web service whose three replicas are their own cluster, with flags, a scheduler and a queue.
 
     python examples/shop.py a & python examples/shop.py b & python examples/shop.py c &
-    curl -X PUT localhost:8001/flags/open -d true
+    curl --retry 9 --retry-connrefused -X PUT localhost:8001/flags/open -d true
     curl -X PUT localhost:8002/orders/17 -d socks
     curl localhost:8003/orders/17
     curl localhost:8003/status
 
 Kill any replica, and the other two carry on. No order that was accepted is lost, or shipped twice.
+End them with `kill $(jobs -p)`. Their data stays in ./data/shop-*.
 """
 
 import argparse
@@ -73,7 +74,7 @@ def application(name: str, ports: list[int], every: float) -> web.Application:
         async with (
             esker.serve(f"data/shop-{name}", name=name, peers=peers) as member,
             member.connect(namespace="shop/", retry_timeout=None) as kv,
-            kv.mirror("flags/", prefix=True, decode=json.loads) as flags,  # This needs a quorum.
+            kv.mirror("flags/", decode=json.loads) as flags,  # This needs a quorum.
         ):
             jobs = kv.queue("jobs")
 

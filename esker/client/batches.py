@@ -47,16 +47,13 @@ class Batcher(ABC, Generic[Item]):
         self: Self = shared.get(topic) or shared.setdefault(topic, cls(channel, name))
 
         async def drain() -> None:
-            try:
-                while self._waiting:
-                    await self._send_or_split(self._next_batch())
-            finally:
-                self._task = None
-                self._expiry = loop.call_later(_LINGER_SECONDS, shared.pop, topic)
+            while self._waiting:
+                await self._send_or_split(self._next_batch())
+            self._expiry = loop.call_later(_LINGER_SECONDS, shared.pop, topic)
 
         entry = Entry(item, fence.locks_of(channel._pool), loop.create_future())
         self._waiting.append(entry)
-        if self._task is None:
+        if self._task is None or self._task.done():
             if self._expiry is not None:
                 self._expiry.cancel()
             self._task = loop.create_task(drain(), context=Context())

@@ -18,7 +18,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, 
 from esker.client.background import Runner, interrupt
 from esker.client.channel import Call
 from esker.client.client import Client
-from esker.client.leading import Candidate
+from esker.client.leading import Candidate, check_work
 from esker.client.leases import Lease
 from esker.client.locks import Lock
 from esker.client.mirrors import Copy, Snapshot
@@ -290,29 +290,25 @@ class BlockingClient(Twin[Client]):
         return BlockingCall(self._runner, self._runner.run(lambda: self._inner.open(rpc, request)))
 
     @overload
-    def mirror(
-        self, key: Data, end: Data | None = None, *, prefix: bool = False
-    ) -> BlockingMirror[bytes]: ...
+    def mirror(self, key: Data, *, prefix: bool = True) -> BlockingMirror[bytes]: ...
 
     @overload
     def mirror(
         self,
         key: Data,
-        end: Data | None = None,
         *,
-        prefix: bool = False,
+        prefix: bool = True,
         decode: Callable[[bytes], Value],
     ) -> BlockingMirror[Value]: ...
 
     def mirror(
         self,
         key: Data,
-        end: Data | None = None,
         *,
-        prefix: bool = False,
+        prefix: bool = True,
         decode: Callable[[bytes], Any] = bytes,
     ) -> BlockingMirror[Any]:
-        mirror = BlockingMirror(self._inner, key, end, prefix, decode)
+        mirror = BlockingMirror(self._inner, key, prefix, decode)
         mirror._runner.run(mirror._start)
         return mirror
 
@@ -322,6 +318,7 @@ class BlockingClient(Twin[Client]):
         """Like `Client.leading`, with `work` in a thread. To stop that, its calls to the client
         raise LockLost, so it should wait in those, or `check` the lock.
         """
+        check_work(work)
         runner = self._runner
 
         async def adapted(lock: Lock) -> None:

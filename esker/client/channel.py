@@ -10,7 +10,7 @@ from contextlib import nullcontext
 from copy import copy
 from dataclasses import replace
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
 from esker.client import fence
 from esker.client.codec import decode, encode
@@ -145,6 +145,13 @@ class Channel:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    if not TYPE_CHECKING:
+
+        def __enter__(self, *_: object) -> None:
+            raise TypeError("use `async with`, or `connect_blocking` in code without asyncio")
+
+        __exit__ = __enter__
 
     async def close(self) -> None:
         """Close the connections, including those of views. Calls in progress fail."""

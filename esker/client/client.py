@@ -12,7 +12,7 @@ from esker.client import op
 from esker.client.channel import Channel
 from esker.client.claims import find_leader, follow_leaders
 from esker.client.errors import Compacted
-from esker.client.leading import Candidate, Work, lead
+from esker.client.leading import Candidate, Work, check_work, lead
 from esker.client.leases import Lease, hold_lease
 from esker.client.locks import Lock, hold_lock
 from esker.client.mirrors import Mirror
@@ -214,41 +214,36 @@ class Client(Channel):
         return Watch(self, replace(request, prev_kv=prev_kv))
 
     @overload
-    def mirror(
-        self, key: Data, end: Data | None = None, *, prefix: bool = False
-    ) -> Mirror[bytes]: ...
+    def mirror(self, key: Data, *, prefix: bool = True) -> Mirror[bytes]: ...
 
     @overload
     def mirror(
         self,
         key: Data,
-        end: Data | None = None,
         *,
-        prefix: bool = False,
+        prefix: bool = True,
         decode: Callable[[bytes], Value],
     ) -> Mirror[Value]: ...
 
     def mirror(
         self,
         key: Data,
-        end: Data | None = None,
         *,
-        prefix: bool = False,
+        prefix: bool = True,
         decode: Callable[[bytes], Any] = bytes,
     ) -> Mirror[Any]:
-        """Return a local copy of a key, of [key, end), or of a prefix, for an `async with` block.
+        """Return a local copy of the keys with a prefix, for an `async with` block.
 
         Entering waits for the first load. The content is always that of one revision. It outlasts
         outages, compactions, restores and forks.
 
         Args:
-            key: The key, the start of the range, or the prefix.
-            end: The end of the range, which is not part of it.
-            prefix: Copy all keys that start with `key`, and name them without it.
+            key: The prefix. The mirror's keys are `str`, and lack it.
+            prefix: With False, copy only the one `key`, under its whole name.
             decode: A function that converts each value, such as `json.loads`. If it raises, the key
                 keeps its last value, and is listed in `errors`.
         """
-        return Mirror(self, key, end, prefix, decode)
+        return Mirror(self, key, prefix, decode)
 
     def lease(self, ttl: int = 10) -> AbstractAsyncContextManager[Lease]:
         """Grant a lease for an `async with` block, keep it alive, and revoke it afterwards.
@@ -304,6 +299,7 @@ class Client(Channel):
         error is logged, and this process steps down and campaigns again. If it returns, the
         process stays the leader.
         """
+        check_work(work)
         return lead(self, to_bytes(name), to_bytes(value), work, ttl)
 
     async def leader(self, name: Data) -> KeyValue | None:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from inspect import signature
 
 from esker.client.channel import Channel
 from esker.client.errors import LockLost, Unavailable
@@ -32,13 +33,19 @@ class Candidate:
         return False
 
 
+def check_work(work: Callable[..., object]) -> None:
+    """Otherwise the mistake would show only in the log, and only once this process is elected."""
+    try:
+        signature(work).bind(None)
+    except TypeError:
+        raise TypeError(f"`work` must be a function that takes the lock, not {work!r}") from None
+
+
 @asynccontextmanager
 async def lead(
     channel: Channel, name: bytes, value: bytes, work: Work, ttl: int
 ) -> AsyncIterator[Candidate]:
     check_seconds("ttl", ttl)
-    if not callable(work):
-        raise TypeError(f"`work` must be a function that takes the lock, not {work!r}")
     candidate, is_over = Candidate(), False
 
     async def campaign() -> None:

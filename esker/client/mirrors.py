@@ -58,11 +58,10 @@ class Copy(Mapping[str, Value]):
         self,
         channel: Channel,
         key: op.Data,
-        end: op.Data | None,
         prefix: bool,
         decode: Callable[[bytes], Value],
     ) -> None:
-        self._channel, self._keys, self._decode = channel, op.get(key, end, prefix=prefix), decode
+        self._channel, self._keys, self._decode = channel, op.get(key, prefix=prefix), decode
         self._prefix = op.to_bytes(key) if prefix else b""
         self._values: dict[str, Value] = {}
         self._errors: dict[str, Exception] = {}

@@ -118,9 +118,9 @@ class Queue:
 
     def put_op(self, value: Data, *, id: str | None = None) -> Operation:
         """Return `put` as an operation, for a transaction, `Job.on_done` or `Tick.commit`."""
-        value, job_id = to_bytes(value), to_bytes(os.urandom(12).hex() if id is None else id)
-        if not job_id:
-            raise ValueError("a job's `id` must not be empty")
+        if not (id is None or (id and isinstance(id, str))):
+            raise ValueError(f"a job's `id` must be a string that is not empty, not {id!r}")
+        value, job_id = to_bytes(value), to_bytes(id or os.urandom(12).hex())
         if (size := len(value) + 8 * len(job_id)) > JOB_BYTES_MAX:
             problem = f"the job is larger than {JOB_BYTES_MAX} bytes ({size}, with its keys)"
             raise RequestTooLarge(problem, status.RESOURCE_EXHAUSTED)
@@ -145,6 +145,7 @@ class Queue:
         Args:
             ttl: Seconds until the job is released if this process dies or is cut off.
             max_attempts: A job that has been claimed this often without success moves to `dead`.
+                A crash or a cancellation counts too.
             retry_after: Seconds until a job is released after an exception.
             wait: Seconds to wait for a job. The default is no limit, and outlasts any outage.
 

@@ -69,8 +69,8 @@ def ticks(
     offset: float,
     missed: Missed,
 ) -> AsyncIterator[Tick]:
-    if not every >= 0.001:
-        raise ValueError(f"`every` must be at least 0.001 seconds, not {every!r}")
+    if not (isinstance(every, int | float) and every >= 0.001):
+        raise ValueError(f"`every` must be a number of seconds from 0.001 up, not {every!r}")
     if missed not in get_args(Missed):
         raise ValueError(f"`missed` must be 'latest' or 'all', not {missed!r}")
     period, origin = timedelta(seconds=every), _EPOCH + timedelta(seconds=offset % every)

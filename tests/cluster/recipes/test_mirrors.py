@@ -18,7 +18,7 @@ pytestmark = on_each_server
 @pytest.mark.gate
 async def test_a_mirror_follows_and_decodes(kv):
     await kv.txn(then=[op.put("f/a", "1"), op.put("f/bad", "{"), op.put("g", "2")])
-    mirror = kv.mirror("f/", prefix=True, decode=json.loads)
+    mirror = kv.mirror("f/", decode=json.loads)
     with pytest.raises(RuntimeError, match="async with"):
         mirror.get("a")
     async with mirror as flags:
@@ -54,7 +54,7 @@ def test_other_threads_see_whole_transactions(blocking):
 async def test_age_grows_only_during_an_outage(kv, other, member, monkeypatch):
     monkeypatch.setattr("esker.client.mirrors._CONFIRM_SECONDS", 0.2)
     await kv.put("a", "1")
-    async with kv.mirror("a") as copy:
+    async with kv.mirror("a", prefix=False) as copy:
         await other.put("elsewhere", "")
         for _ in range(2):
             await eventually(lambda: copy.age > 0.15)
