@@ -28,7 +28,11 @@ JOB, LOCK, ATTEMPTS, ID = b"job", b"lock", b"attempts", b"id"
 
 _PAGE_KEYS = 256
 _FRESH_SECONDS = 0.05
-"""For this long per page, a listing is used, although older jobs may have been released since."""
+"""For this long, a listing is used, although older jobs may have been released since."""
+_RESCAN_SECONDS = 0.25
+"""For this long per page, listings skip the first pages if all their jobs were claimed. That is
+common while many jobs wait for a retry.
+"""
 _POLL_SECONDS = 5.0
 """An idle consumer also lists this often, because a sick member just leaves its watch silent."""
 _NARROWING = 0.9
@@ -49,6 +53,7 @@ class Backlog:
     - `tried`: the places that have been handed out, until their consumers have an answer.
     - `_places`: the others, in order, until `_stale_at`.
     - `_spread`: among how many of them the next one is drawn.
+    - `_head`: the place at which listings start, until `_rescan_at`.
     - `_turn`: lets one consumer list and watch for all.
     """
 
@@ -58,6 +63,7 @@ class Backlog:
         self._channel, self._name = channel, name
         self._places: list[bytes] = []
         self._stale_at, self._spread = 0.0, 1.0
+        self._head, self._rescan_at = b"", 0.0
         self._turn = asyncio.Lock()
 
     async def next(self, wait: float | None) -> bytes | None:
@@ -68,6 +74,9 @@ class Backlog:
                     await self._until_there_are_places()
             except TimeoutError:
                 await self._list(self._channel)
+                if self._head and not self._places:
+                    self._rescan_at = 0
+                    await self._list(self._channel)
                 if not self._places:
                     return None
         self._spread = max(1, min(self._spread * _NARROWING, len(self._places)))
@@ -90,14 +99,16 @@ class Backlog:
         patient = self._channel.with_options(retry_timeout=None)
         while not self._has_places:
             revision = await self._list(patient)
-            if not self._places:
-                with suppress(TimeoutError, Compacted):
-                    async with asyncio.timeout(_POLL_SECONDS):
-                        await self._watch(revision)
+            if self._places:
+                return
+            with suppress(TimeoutError, Compacted):
+                async with asyncio.timeout(_POLL_SECONDS):
+                    await self._watch(revision)
 
     async def _list(self, channel: Channel) -> int:
         """Read pages until one has an unclaimed job. Return the revision of the first."""
-        start, revision, pages = b"", 0, 0
+        is_rescan = self.loop.time() >= self._rescan_at
+        start, revision, pages = b"" if is_rescan else self._head, 0, 0
         while True:
             # Only jobs have claims, so as many claims as jobs cover the page.
             reads = [self._page(kind, start) for kind in (JOB, LOCK)]
@@ -107,8 +118,11 @@ class Backlog:
                 for each, kind in zip(response.responses, (JOB, LOCK), strict=True)
             )
             revision, pages = revision or response.revision, pages + 1
-            self._offer(set(jobs).difference(claims), pages)
+            self._offer(set(jobs).difference(claims))
             if self._places or len(jobs) < _PAGE_KEYS:
+                self._head = start
+                if is_rescan:
+                    self._rescan_at = self.loop.time() + (pages - 1) * _RESCAN_SECONDS
                 return revision
             start = jobs[-1] + b"\0"
 
@@ -139,8 +153,8 @@ class Backlog:
                     for prefix, frees in freeing.items():
                         if pair.key.startswith(prefix):
                             (free.add if kind is frees else free.discard)(pair.key[len(prefix) :])
-                self._offer(free, 1)
+                self._offer(free)
 
-    def _offer(self, places: set[bytes], pages: int) -> None:
+    def _offer(self, places: set[bytes]) -> None:
         self._places = sorted(places - self.tried)
-        self._stale_at = self.loop.time() + pages * _FRESH_SECONDS
+        self._stale_at = self.loop.time() + _FRESH_SECONDS

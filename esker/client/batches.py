@@ -99,8 +99,6 @@ def waiting_in(batch: list[Entry[Item]]) -> tuple[list[Entry[Item]], list[fence.
 def settle(entry: Entry[Item], outcome: object) -> None:
     if entry.result.done():
         return
-    if isinstance(outcome, StopIteration):  # A future refuses it.
-        outcome = RuntimeError("the function raised StopIteration")
     if isinstance(outcome, Exception):
         entry.result.set_exception(outcome)
     else:

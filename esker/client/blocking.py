@@ -12,10 +12,11 @@ from contextlib import AbstractContextManager, suppress
 from contextvars import copy_context
 from copy import copy
 from functools import wraps
+from inspect import iscoroutinefunction
 from threading import Thread
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, overload
 
-from esker.client.background import Runner, interrupt
+from esker.client.background import Runner, interrupt, mask_signals
 from esker.client.channel import Call
 from esker.client.client import Client
 from esker.client.leading import Candidate, check_work
@@ -72,7 +73,7 @@ class BlockingWatch(Twin[Watch]):
 
     def close(self) -> None:
         """End the watch. Any thread may do this, which ends the iteration."""
-        self._runner.run(self._inner.aclose)
+        self._runner.clean_up(self._inner.aclose)
 
     def __iter__(self) -> Self:
         return self
@@ -129,7 +130,7 @@ class BlockingMirror(Copy[Value]):
 
     def close(self) -> None:
         """Stop following the cluster. The last content stays readable."""
-        self._runner.run(self._stop)
+        self._runner.clean_up(self._stop)
 
     def reach(self, revision: int) -> None:
         if self.revision < revision:
@@ -223,6 +224,7 @@ async def _lead_in_thread(work: Callable[[BlockingLock], object], lock: Blocking
     ended: asyncio.Future[BaseException | None] = loop.create_future()
 
     def run() -> None:
+        mask_signals(blocked=False)
         interrupt.set(lease.check)
         failure = None
         try:
@@ -255,6 +257,9 @@ class BlockingClient(Twin[Client]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def close(self) -> None:
+        self._runner.clean_up(self._inner.close)
 
     @property
     def settings(self) -> Settings:
@@ -309,7 +314,11 @@ class BlockingClient(Twin[Client]):
         decode: Callable[[bytes], Any] = bytes,
     ) -> BlockingMirror[Any]:
         mirror = BlockingMirror(self._inner, key, prefix, decode)
-        mirror._runner.run(mirror._start)
+        try:
+            mirror._runner.run(mirror._start)
+        except BaseException:
+            mirror.close()
+            raise
         return mirror
 
     def leading(
@@ -319,6 +328,8 @@ class BlockingClient(Twin[Client]):
         raise LockLost, so it should wait in those, or `check` the lock.
         """
         check_work(work)
+        if iscoroutinefunction(work):
+            raise TypeError("`work` must be a plain function in the blocking client, not `async`")
         runner = self._runner
 
         async def adapted(lock: Lock) -> None:
@@ -326,7 +337,6 @@ class BlockingClient(Twin[Client]):
 
         return entered(runner, self._inner.leading(name, value, adapted, ttl=ttl))
 
-    close = calling(Client.close)
     get = calling(Client.get)
     count = calling(Client.count)
     put = calling(Client.put)

@@ -161,6 +161,8 @@ class Channel:
         """Return a view of this client with another `timeout`, `retry_timeout`, `fail_fast` or
         `on_retry`. It shares the client's connections, so it is cheap and need not be closed.
         """
+        if "namespace" in options:
+            raise TypeError("a view cannot have another namespace: pass it to `connect`")
         view = copy(self)
         view.settings = replace(self.settings, **options)
         return view

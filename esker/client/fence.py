@@ -63,7 +63,7 @@ if hasattr(os, "register_at_fork"):
 
 @contextmanager
 def fenced(client: object, name: bytes, lock: Held) -> Iterator[None]:
-    """Fence the writes of this context through `client`.
+    """Fence the writes of this context through `client`. This hides an outer block of `name`.
 
     Tasks and processes that outlive the block are free only if it ends normally. Otherwise they may
     be the rest of its work, as after an error in `asyncio.gather`.
@@ -81,7 +81,10 @@ def fenced(client: object, name: bytes, lock: Held) -> Iterator[None]:
         if pid == os.getpid():
             block.is_released[0] = is_normal
         # Blocks need not end in reverse order, or in the context in which they began.
-        _blocks.set({key: each for key, each in _blocks.get({}).items() if each is not block})
+        blocks = {key: each for key, each in _blocks.get({}).items() if each is not block}
+        if hidden := outer.get((client, name)):
+            blocks.setdefault((client, name), hidden)
+        _blocks.set(blocks)
 
 
 def locks_for(client: object, rpc: Rpc[Any, Any], request: object) -> Sequence[Held]:

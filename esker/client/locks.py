@@ -6,13 +6,22 @@ import asyncio
 import os
 import re
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import NoReturn
 
 from esker.client import op
 from esker.client.channel import Channel
-from esker.client.claims import claims_in, key_of, nearest
-from esker.client.errors import Compacted, LockBusy, LockLost, OutcomeUnknown, Rejected, Unavailable
+from esker.client.claims import claims_in, find_leader, key_of, nearest
+from esker.client.errors import (
+    Compacted,
+    LeaseNotFound,
+    LockBusy,
+    LockLost,
+    OutcomeUnknown,
+    Rejected,
+    Unavailable,
+)
 from esker.client.fence import fenced
 from esker.client.leases import Lease, hold_lease, spares_of
 from esker.client.op import Condition, Data, TxnResult
@@ -52,7 +61,7 @@ class Lock:
         self.key, self.revision, self._lease = key, revision, lease
         self.acquired_revision = 0
         self._channel, self._name = channel, name
-        self._is_lease_shared = False
+        self._is_lease_shared = self._is_semaphore = False
 
     @property
     def lease(self) -> Lease:
@@ -104,7 +113,7 @@ class Lock:
 
     @contextmanager
     def _fenced(self) -> Iterator[None]:
-        with fenced(self._channel._pool, self._name, self):
+        with fenced(self._channel._pool, self.key if self._is_semaphore else self._name, self):
             yield
             self._check_in_this_process()
 
@@ -124,10 +133,28 @@ class Lock:
 async def hold_lock(
     channel: Channel, name: bytes, value: bytes, ttl: int, wait: float | None, *, limit: int = 1
 ) -> AsyncIterator[Lock]:
-    """Queue under `name`, and hold the lock during the block. Revoking the lease releases it."""
+    """Queue under `name`, and hold the lock during the block."""
     if not isinstance(limit, int) or limit < 1:
         raise ValueError(f"`limit` must be a whole number from 1 up, not {limit!r}")
     value = b"semaphore of %d" % limit if limit > 1 else value
+    hold = partial(_hold, channel, name, value, ttl, wait, limit=limit)
+    spares = spares_of(channel, ttl)
+    async with AsyncExitStack() as stack:
+        has_spare = bool(spares)
+        try:
+            lock = await stack.enter_async_context(hold())
+        except LockLost as error:
+            if not (has_spare and isinstance(error.__cause__, LeaseNotFound)):
+                raise
+            spares.clear()  # They were revoked before this lock was asked for.
+            lock = await stack.enter_async_context(hold())
+        yield lock
+
+
+@asynccontextmanager
+async def _hold(
+    channel: Channel, name: bytes, value: bytes, ttl: int, wait: float | None, *, limit: int
+) -> AsyncIterator[Lock]:
     loop, shared = asyncio.get_running_loop(), channel._pool.shared
     started = loop.time()
     is_busy = started < shared.get(_BUSY_UNTIL, 0)
@@ -142,16 +169,17 @@ async def hold_lock(
             key = key_of(name, lease.id)
             found = await _enter_queue(entering, key, value, lease, _look(name, key, limit))
             lock = Lock(channel, name, key, found.found(0)[0].create_revision, lease)
+            lock._is_semaphore = limit > 1
             # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
             patient = entering.with_options(retry_timeout=None)
             while True:
                 with suppress(Compacted):
-                    claims = await _claims_ahead(patient, lock, found, limit)
-                    if len(claims) < limit:
+                    claims, room = await _claims_ahead(patient, lock, found, limit)
+                    if len(claims) < room:
                         break
                     ahead = claims[0]
                     entry.reschedule(None if wait is None else started + wait)
-                    await _until_fewer(patient, lock, claims, limit, found.revision)
+                    await _until_fewer(patient, lock, claims, room, found.revision)
                 look = op.txn(then=_look(name, key, limit, before=lock.revision))
                 found = TxnResult.of(await patient.call(rpcs.TXN, look))
             lease.check()
@@ -193,19 +221,28 @@ async def _enter_queue(
 
 async def _claims_ahead(
     channel: Channel, lock: Lock, found: TxnResult, limit: int
-) -> list[KeyValue]:
-    """Return the nearest claims before that of `lock`, from the response to `_look`."""
+) -> tuple[list[KeyValue], int]:
+    """From the response to `_look`, return claims that are ahead of `lock`, and a number: it has to
+    wait until fewer of them are left.
+    """
     if [pair.create_revision for pair in found.found(0)] != [lock.revision]:
         lock._lose()
     newest = found.responses[1]
     assert isinstance(newest, RangeResponse)
     newest.revision = found.revision
     claims = await claims_in(channel, lock._name, newest, 2 * limit - 1, before=lock.revision)
-    for claim in claims:
-        theirs = int(match[1]) if (match := _SEMAPHORE.fullmatch(claim.value)) else 1
-        if theirs != limit:
-            raise Rejected(f"the lock {lock._name!r} is in use with limit={theirs}, not {limit}")
-    return claims
+    if strangers := [claim for claim in claims if _limit_of(claim) != limit]:
+        for oldest in (await find_leader(channel, lock._name)).kvs:
+            if (theirs := _limit_of(oldest)) != limit:
+                raise Rejected(
+                    f"the lock {lock._name!r} is in use with limit={theirs}, not {limit}"
+                )
+        return strangers, 1  # They are about to be rejected, unless the others leave first.
+    return claims, limit
+
+
+def _limit_of(claim: KeyValue) -> int:
+    return int(match[1]) if (match := _SEMAPHORE.fullmatch(claim.value)) else 1
 
 
 async def _until_fewer(

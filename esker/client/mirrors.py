@@ -64,7 +64,7 @@ class Copy(Mapping[str, Value]):
         self._channel, self._keys, self._decode = channel, op.get(key, prefix=prefix), decode
         self._prefix = op.to_bytes(key) if prefix else b""
         self._values: dict[str, Value] = {}
-        self._errors: dict[str, Exception] = {}
+        self._errors: dict[str, BaseException] = {}
         self._revision = self._seen = 0
         self._epoch: int | None = None
         self._confirmed_at, self._question = 0.0, (0, 0.0)
@@ -110,7 +110,7 @@ class Copy(Mapping[str, Value]):
             return self._revision
 
     @property
-    def errors(self) -> dict[str, Exception]:
+    def errors(self) -> dict[str, BaseException]:
         """Why `decode` has rejected the current values of some keys, which keep their last ones."""
         with self._reading():
             return dict(self._errors)
@@ -236,7 +236,7 @@ class Copy(Mapping[str, Value]):
             return _DELETED
         try:
             return self._decode(pair.value)
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             log.warning("the mirror cannot decode the value of %r: %r", pair.key, error)
             return _Failure(error)
 
@@ -308,7 +308,7 @@ class Copy(Mapping[str, Value]):
 
 
 class _Failure:
-    def __init__(self, error: Exception) -> None:
+    def __init__(self, error: BaseException) -> None:
         self.error = error
 
 

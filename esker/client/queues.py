@@ -15,6 +15,8 @@ from contextlib import (
 )
 from functools import cached_property
 
+from msgspec.structs import replace
+
 from esker.client import fence, op
 from esker.client.backlog import ATTEMPTS, ID, JOB, LOCK, Backlog, end_of, key_of
 from esker.client.batches import Batcher, Entry, settle, waiting_in
@@ -117,7 +119,10 @@ class Queue:
         await _Puts.submit(self._channel, self._name, item)
 
     def put_op(self, value: Data, *, id: str | None = None) -> Operation:
-        """Return `put` as an operation, for a transaction, `Job.on_done` or `Tick.commit`."""
+        """Return `put` as an operation, for a transaction, `Job.on_done` or `Tick.commit`.
+
+        It stands for one job, so call this again for each.
+        """
         if not (id is None or (id and isinstance(id, str))):
             raise ValueError(f"a job's `id` must be a string that is not empty, not {id!r}")
         value, job_id = to_bytes(value), to_bytes(id or os.urandom(12).hex())
@@ -234,10 +239,19 @@ class Queue:
 
     async def _finish(self, job: Job, operations: list[Operation], *outer: fence.Held) -> None:
         keys = [key_of(self._name, kind, job._place) for kind in (LOCK, JOB, ATTEMPTS)]
-        keys.append(key_of(self._name, ID, to_bytes(job.id)))
+        marker = key_of(self._name, ID, to_bytes(job.id))
+        # A job that queues its successor under its own ID passes the marker on.
+        steps = [
+            replace(each, compare=[])
+            if getattr(each, "compare", None) == [op.missing(marker)]
+            else each
+            for each in operations
+        ]
+        if steps == operations:
+            keys.append(marker)
         channel = self._channel.with_options(retry_timeout=None)
         job._lock._watching.cancel()
-        await commit(channel, [job._lock, *outer], then=[*map(op.delete, keys), *operations])
+        await commit(channel, [job._lock, *outer], then=[*map(op.delete, keys), *steps])
 
     async def _fail(self, job: Job, max_attempts: int, retry_after: int) -> None:
         if job.attempt >= max_attempts:

@@ -19,8 +19,11 @@ from esker.client.channel import Channel
 from esker.client.errors import (
     Error,
     LeaseNotFound,
+    LockLost,
+    NoSpace,
     OutcomeUnknown,
     PermissionDenied,
+    Rejected,
     Unavailable,
 )
 from esker.client.leases import Spare, grant, is_young
@@ -88,12 +91,15 @@ async def commit(
             result = await receipt.stamp(
                 channel, b"", when=when, then=then, otherwise=otherwise, locks=locks
             )
-        except PermissionDenied as error:
-            error.add_note(f"This call also reads and writes keys under {PREFIX.decode()}")
-            raise
         except LeaseNotFound:
             if is_new:
                 raise  # It is a lease of the caller's.
+        except (Rejected, LockLost) as error:
+            if isinstance(error, PermissionDenied):
+                error.add_note(f"This call also reads and writes keys under {PREFIX.decode()}")
+            if not isinstance(error, NoSpace):  # etcd may have applied the write all the same.
+                free.append(receipt)
+            raise
         except OutcomeUnknown as unknown:
             if revision := await _applied_at(channel, receipt, unknown):
                 return TxnResult(revision, True)

@@ -11,7 +11,6 @@ from contextlib import (
     nullcontext,
 )
 from functools import wraps
-from queue import SimpleQueue
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from esker.client.background import Runner
@@ -89,35 +88,38 @@ class _Failed(Exception):
 def entered(runner: Runner, manager: AbstractAsyncContextManager[Result]) -> Iterator[Result]:
     """Keep an `async with` block open in a job, and end it as the `with` block ends."""
     values: list[Result] = []
-    failure: BaseException | None = None
+    failure: Exception | None = None
     leave = asyncio.Event()
-    wakeups: SimpleQueue[None] = SimpleQueue()
+    holder = runner.job()
 
     async def hold() -> None:
         async with manager as value:
             values.append(value)
-            wakeups.put(None)
+            holder.wakeups.put(None)
             await leave.wait()
             if failure is not None:
                 # If the block's own lease was not found, this becomes LeaseLost.
                 raise failure if isinstance(failure, LeaseNotFound) else _Failed
 
-    holder = runner.start(hold, wakeups)
     try:
-        holder.wait(until=lambda: values)
-        if not values:
-            holder.result()  # This raises the reason.
-        yield values[0]
-    except BaseException as error:
-        failure = error
-        if not (values and isinstance(error, LeaseNotFound)):
-            raise
-    finally:
+        try:
+            holder.start(hold)
+            holder.wait(until=lambda: values)
+            if not values:
+                holder.result()  # This raises the reason.
+            yield values[0]
+        except Exception as error:
+            failure = error
+            if not values:
+                raise
         if holder.is_alive:
-            if values and isinstance(failure, Exception | None):
-                runner.loop.call_soon_threadsafe(leave.set)
-            else:
-                holder.cancel()
-            holder.wait(is_firm=True)
-    if holder.is_alive:
-        holder.result()
+            runner.loop.call_soon_threadsafe(leave.set)
+            holder.join()
+        if failure and not (holder.is_alive and isinstance(failure, LeaseNotFound)):
+            raise failure
+        if holder.is_alive and holder.is_done:
+            holder.result()
+    finally:
+        if holder.is_alive:  # After Ctrl-C, for example, it is still running.
+            holder.cancel()
+            holder.join()

@@ -86,6 +86,9 @@ class Updates(Batcher[Change]):
         for entry in entries:
             try:
                 outcomes.append(value := to_bytes(entry.item(value)))
+            except (StopIteration, SystemExit, asyncio.CancelledError) as error:
+                # A future does not carry these, or they would end the loop.
+                outcomes.append(RuntimeError(f"the function raised {error!r}"))
             except Exception as error:
                 outcomes.append(error)
         is_current, read = op.mod_revision(key) == seen.mod_revision, [op.get(key)]

@@ -32,6 +32,8 @@ async def test_a_namespace_hides_all_other_keys(kv, member):
             assert pair.key == b"a"
             request = messages.LeaseTimeToLiveRequest(lease.id, keys=True)
             assert (await shop.call(rpcs.LEASE_TIME_TO_LIVE, request)).keys == [b"a"]
+        with pytest.raises(TypeError, match="namespace"):
+            shop.with_options(namespace="other/")
         with pytest.raises(client.Rejected):
             await shop.put("", "the namespace itself")
         async with shop.campaign("e", "me") as lock:

@@ -1,4 +1,5 @@
 import asyncio
+import signal
 import threading
 import time
 from contextlib import aclosing
@@ -89,12 +90,15 @@ async def test_a_tick_commits_only_under_its_lock_and_once(kv, lose):
     assert ((await kv.get("first")).version, await kv.get("second")) == (1, None)
 
 
-@pytest.mark.parametrize("waits_in", ["ticks", "take", "wait"])
+@pytest.mark.parametrize("waits_in", ["ticks", "take", "get", "wait"])
 def test_blocking_work_is_stopped_wherever_it_waits(blocking, member, waits_in):
     terms = []
 
     def work(lock):
+        assert not signal.pthread_sigmask(signal.SIG_BLOCK, [])  # A subprocess would inherit it.
         terms.append(threading.current_thread())
+        while waits_in == "get":
+            blocking.get("a")
         if waits_in == "ticks":
             for _ in lock.ticks("t", every=1e9):
                 pass
@@ -121,3 +125,12 @@ def test_blocking_ticks_are_committed_when_the_loop_moves_on(blocking):
                     break
                 times.append(tick.time)
     assert {(later - earlier).total_seconds() for earlier, later in pairwise(times)} == {0.02}
+
+
+def test_work_of_the_wrong_kind_is_rejected_on_entry(blocking):
+    async def coroutine(lock):
+        pass
+
+    for work in (coroutine, lambda: None, None):
+        with pytest.raises(TypeError, match="`work` must be"):
+            blocking.leading("e", "a", work)

@@ -148,8 +148,22 @@ async def test_only_the_head_of_the_queue_is_read(kv, monkeypatch):
         for _ in range(9):
             await claimed.enter_async_context(jobs.take())
         monkeypatch.setattr(Client, "call", counting)
-        async with kv.queue("q").take() as job:
-            assert job.value == b"9" and len(read) < 30
+        monkeypatch.setattr("esker.client.backlog._RESCAN_SECONDS", 600)
+        monkeypatch.setattr("esker.client.backlog._FRESH_SECONDS", 0)
+        fresh = kv.queue("q")
+        for value, most in [(b"9", 30), (b"10", 8)]:  # Then it also skips the claimed pages.
+            async with fresh.take() as job:
+                assert job.value == value and len(read) <= most
+            read.clear()
+
+
+async def test_a_job_queues_its_successor_under_its_own_id(kv):
+    jobs = kv.queue("q")
+    await jobs.put("first", id="x")
+    async with jobs.take() as job:
+        job.on_done(jobs.put_op("second", id=job.id))
+    await jobs.put("ignored", id="x")
+    assert await drain(jobs) == [b"second"]
 
 
 def test_a_blocking_consumer(blocking, member):

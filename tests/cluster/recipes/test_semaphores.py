@@ -1,5 +1,6 @@
 import asyncio
 from contextlib import AsyncExitStack
+from contextvars import copy_context
 
 import pytest
 
@@ -70,3 +71,45 @@ async def test_a_waiter_notices_that_its_claim_was_deleted(kv, other, monkeypatc
             await kv.delete(pair.key)
         with pytest.raises(client.LockLost):
             await waiter
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+def test_an_inner_block_of_the_same_name_leaves_the_outer_one_fenced(blocking, member, limit):
+    with pytest.raises(client.LockLost), blocking.lock("s", limit=limit, ttl=600) as outer:
+        if limit == 1:
+            member.client.delete(outer.key)
+        with blocking.lock("s", limit=limit):
+            pass
+        member.client.delete(outer.key)
+        blocking.put("written", "")
+    assert blocking.get("written") is None
+
+
+async def test_a_revoked_spare_lease_is_replaced(kv, member, monkeypatch):
+    monkeypatch.setattr("esker.client.locks._BUSY_SECONDS", 600)
+    for _ in range(3):
+        async with kv.lock("s", ttl=600) as lock:
+            assert await kv.get(lock.key)
+        await member.aio.expire_leases()
+
+
+async def test_a_claim_with_the_wrong_limit_only_delays_the_others(kv):
+    async with kv.lock("s", limit=3), AsyncExitStack() as stack:
+        async with kv.lease() as lease:
+            await kv.put(f"s/{lease.id:x}", "semaphore of 2", lease=lease)
+            waiter = asyncio.create_task(stack.enter_async_context(kv.lock("s", limit=3)))
+            await until_queued(kv, "s", 3)
+            assert not (await asyncio.wait([waiter], timeout=0.1))[0]
+        await waiter
+
+
+def test_a_generator_that_is_collected_on_the_clients_thread_releases_its_lock(blocking):
+    def hold():
+        with blocking.lock("s"):
+            yield
+
+    context, dropped = copy_context(), [hold()]
+    context.run(next, dropped[0])
+    blocking.update("a", lambda _: dropped.clear() or "")
+    with blocking.lock("s", wait=30):
+        assert blocking.count("s/", prefix=True) == 1

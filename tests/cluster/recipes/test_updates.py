@@ -1,4 +1,5 @@
 import asyncio
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -6,6 +7,7 @@ import pytest
 
 import esker
 from esker import client
+from esker.client import rpcs
 from tests.cluster.etcd_programs import on_each_server
 
 pytestmark = on_each_server
@@ -45,13 +47,15 @@ async def test_a_bad_change_fails_alone(kv):
         kv.update("text", lambda old: old + b"d"),
         kv.add("text"),
         kv.update("text", lambda old: None),
+        kv.update("text", lambda old: sys.exit()),
         kv.update("text", lambda old: old + b"e"),
         kv.update("text", lambda old: bytes(2 << 20)),
         return_exceptions=True,
     )
-    kinds = [bytes, ValueError, TypeError, bytes, client.RequestTooLarge]
+    kinds = [bytes, ValueError, TypeError, RuntimeError, bytes, client.RequestTooLarge]
     assert list(map(type, outcomes)) == kinds and "b'text' is not a whole" in str(outcomes[1])
     assert (await kv.get("text")).value == b"abcde"
+    assert len((await kv.call(rpcs.LEASE_LEASES)).leases) == 1  # A rejection keeps its receipt.
 
 
 async def test_an_exception_on_a_stale_value_does_not_count(kv, monkeypatch):
