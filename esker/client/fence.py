@@ -70,8 +70,8 @@ def fenced(client: object, name: bytes, lock: Held) -> Iterator[None]:
     """
     block, pid, is_normal = _Block(lock), os.getpid(), False
     outer = {key: each for key, each in _blocks.get({}).items() if not each.is_released[0]}
-    _blocks.set({**outer, (client, name): block})
     try:
+        _blocks.set({**outer, (client, name): block})
         yield
         is_normal = True
     except GeneratorExit:  # The block is in a generator, whose consumer has had enough.

@@ -6,6 +6,7 @@ import pytest
 
 from esker import client
 from esker.client import Client, op, rpcs
+from tests.cluster.eskerctl import ok
 from tests.cluster.etcd_programs import on_each_server
 from tests.cluster.test_client import forever
 
@@ -164,6 +165,18 @@ async def test_a_job_queues_its_successor_under_its_own_id(kv):
         job.on_done(jobs.put_op("second", id=job.id))
     await jobs.put("ignored", id="x")
     assert await drain(jobs) == [b"second"]
+
+
+@pytest.mark.usefixtures("own_member")
+async def test_a_quota_on_the_payloads_stops_only_the_producers(kv, member, server):
+    if server.etcd:
+        return  # It has no quotas for prefixes.
+    await asyncio.to_thread(ok, "quota", "set", "q/job:", "10KB", at=member.endpoint)
+    jobs = kv.queue("q")
+    with pytest.raises(client.PrefixQuotaExceeded):
+        while True:
+            await jobs.put(bytes(1000))
+    assert len(await drain(jobs)) == 9
 
 
 def test_a_blocking_consumer(blocking, member):
