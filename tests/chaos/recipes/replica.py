@@ -63,7 +63,7 @@ class Replica:
                 asyncio.get_running_loop().call_later(ENDING_SECONDS, self.give_up)
                 await asyncio.wait(loops)
                 due = time.time() // TICK_SECONDS
-                async with patient.mirror("tick") as ticks:
+                async with patient.mirror("tick", prefix=False) as ticks:
                     async for now in ticks.changes():
                         if now and int(now["tick"].split()[0]) >= due:
                             break
