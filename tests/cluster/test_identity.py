@@ -75,7 +75,8 @@ def test_a_repair_is_visible_and_keeps_the_name(filled: Cluster) -> None:
     leader, member = filled.wait_leader(), filled.followers()[0]
 
     def doctor() -> eskerctl.Done:
-        return eskerctl.run("doctor", "--seconds=0.1", at=leader.client_url)
+        # In a shorter sample, the repair's own writes look like growth that will fill the quota.
+        return eskerctl.run("doctor", "--seconds=2", at=leader.client_url)
 
     for failpoints in ("install.before_current=sleep(60000)", ""):
         member.kill()
