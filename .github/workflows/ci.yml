@@ -79,7 +79,7 @@ jobs:
       - name: Download the official release of etcd
         env:
           GH_TOKEN: ${{ github.token }}
-          RELEASE: v3.7.1
+          RELEASE: v3.7.5
         run: |
           cd "$RUNNER_TEMP"
           name=etcd-$RELEASE-linux-amd64

@@ -1,9 +1,9 @@
 """The versions that a member reports. Some clients use them for feature detection."""
 
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 """esker's own version."""
 
-API_VERSION = "3.7.1"
+API_VERSION = "3.7.5"
 """The etcd release whose API esker implements. Clients expect major.minor.patch."""
 
 CLUSTER_VERSION = "3.7.0"

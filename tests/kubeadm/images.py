@@ -16,11 +16,11 @@ from tests.docs.pages import steps
 from tests.helm.chart import output
 
 NODE = "esker-test-node"
-ESKER = "registry.example.com/esker:0.2.0"
-ESKER_AS_ETCD = "registry.example.com/esker/etcd:3.7.1-esker.0.2.0"
+ESKER = "registry.example.com/esker:0.3.0"
+ESKER_AS_ETCD = "registry.example.com/esker/etcd:3.7.5-esker.0.3.0"
 REPOSITORY = "kubeadm.test"
 """That of Kubernetes' own images."""
-PAUSE, ETCD = f"{REPOSITORY}/pause:1", f"{REPOSITORY}/etcd:3.7.1"
+PAUSE, ETCD = f"{REPOSITORY}/pause:1", f"{REPOSITORY}/etcd:3.7.5"
 
 _CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _PROGRAMS = (*_CONTROL_PLANE, "coredns", "kube-proxy", "kubeadm", "kubectl", "kubelet")
