@@ -22,6 +22,7 @@ from esker.node.api.messages import (
     LeaseKeepAliveRequest,
     LeaseRevokeRequest,
     TxnRequest,
+    TxnResponse,
 )
 
 _RENEWALS_PER_TTL = 3
@@ -69,6 +70,7 @@ class Lease:
         self._cause: BaseException | None = None
         self._spares: list[Spare] | None = None
         self._clearing: TxnRequest | None = None
+        self._is_reusable = True
 
     def check(self) -> None:
         """Raise LeaseLost if the lease is no longer safe to rely on.
@@ -114,6 +116,17 @@ class Lease:
             self._reason, self._cause = reason, cause or self._cause
             self._loop.call_soon_threadsafe(self._interrupt_at, 0)
 
+    async def _claim(self, channel: Channel, request: TxnRequest) -> TxnResponse:
+        """Send an idempotent write of a key on this lease.
+
+        An attempt of unknown outcome may arrive after the block, and only a revocation stops it.
+        """
+        try:
+            return await channel._call(rpcs.TXN, request)
+        except OutcomeUnknown:
+            self._is_reusable = False
+        return await channel._call(rpcs.TXN, request, idempotent=True)
+
     def _recycle(self, spares: list[Spare], clearing: TxnRequest | None = None) -> None:
         """At the end, join `spares` if still young. `clearing` deletes the lease's last keys."""
         self._spares, self._clearing = spares, clearing
@@ -157,7 +170,7 @@ class Lease:
         self._client._history.observers.discard(self._on_restore)
         if self._pid != os.getpid():
             return
-        if self._reason or not is_young(self._granted, self._client):
+        if self._reason or not self._is_reusable or not is_young(self._granted, self._client):
             self._spares = None
         self._reason = self._reason or "its block has ended"
         for task in self._tasks:

@@ -61,7 +61,7 @@ class Lock:
         self.key, self.revision, self._lease = key, revision, lease
         self.acquired_revision = 0
         self._channel, self._name = channel, name
-        self._is_lease_shared = self._is_semaphore = False
+        self._is_lease_shared, self._limit = False, 1
 
     @property
     def lease(self) -> Lease:
@@ -86,6 +86,7 @@ class Lock:
 
     async def proclaim(self, value: Data) -> None:
         """Change the value that observers of an election see. Raises LockLost."""
+        _check_value(op.to_bytes(value), self._limit)
         request = op.txn(when=[self.held], then=[op.put(self.key, value, lease=self._lease)])
         if not (await self._channel._call(rpcs.TXN, request)).succeeded:
             self._lose()
@@ -113,7 +114,7 @@ class Lock:
 
     @contextmanager
     def _fenced(self) -> Iterator[None]:
-        with fenced(self._channel._pool, self.key if self._is_semaphore else self._name, self):
+        with fenced(self._channel._pool, self.key if self._limit > 1 else self._name, self):
             yield
             self._check_in_this_process()
 
@@ -137,6 +138,7 @@ async def hold_lock(
     if not isinstance(limit, int) or limit < 1:
         raise ValueError(f"`limit` must be a whole number from 1 up, not {limit!r}")
     value = b"semaphore of %d" % limit if limit > 1 else value
+    _check_value(value, limit)
     hold = partial(_hold, channel, name, value, ttl, wait, limit=limit)
     spares = spares_of(channel, ttl)
     async with AsyncExitStack() as stack:
@@ -169,7 +171,7 @@ async def _hold(
             key = key_of(name, lease.id)
             found = await _enter_queue(entering, key, value, lease, _look(name, key, limit))
             lock = Lock(channel, name, key, found.found(0)[0].create_revision, lease)
-            lock._is_semaphore = limit > 1
+            lock._limit = limit
             # The lease bounds these retries: it interrupts them if the cluster stays unavailable.
             patient = entering.with_options(retry_timeout=None)
             while True:
@@ -213,7 +215,7 @@ async def _enter_queue(
     enter = op.txn(when=[op.missing(key)], then=[put, *reads], otherwise=reads)
     channel = channel.with_options(retry_timeout=lease.ttl)
     try:
-        response = await channel._call(rpcs.TXN, enter, idempotent=True)
+        response = await lease._claim(channel, enter)
     except OutcomeUnknown as error:  # If the key was written, it is deleted with the lease.
         raise Unavailable(f"could not queue {key!r}: {error.__cause__}") from error.__cause__
     return TxnResult(response.revision, True, response.responses[-len(reads) :])
@@ -231,9 +233,9 @@ async def _claims_ahead(
     assert isinstance(newest, RangeResponse)
     newest.revision = found.revision
     claims = await claims_in(channel, lock._name, newest, 2 * limit - 1, before=lock.revision)
-    if strangers := [claim for claim in claims if _limit_of(claim) != limit]:
+    if strangers := [claim for claim in claims if _limit_of(claim.value) != limit]:
         for oldest in (await find_leader(channel, lock._name)).kvs:
-            if (theirs := _limit_of(oldest)) != limit:
+            if (theirs := _limit_of(oldest.value)) != limit:
                 raise Rejected(
                     f"the lock {lock._name!r} is in use with limit={theirs}, not {limit}"
                 )
@@ -241,8 +243,14 @@ async def _claims_ahead(
     return claims, limit
 
 
-def _limit_of(claim: KeyValue) -> int:
-    return int(match[1]) if (match := _SEMAPHORE.fullmatch(claim.value)) else 1
+def _limit_of(value: bytes) -> int:
+    return int(match[1]) if (match := _SEMAPHORE.fullmatch(value)) else 1
+
+
+def _check_value(value: bytes, limit: int) -> None:
+    """Other clients read a claim's limit from its value."""
+    if (implied := _limit_of(value)) != limit:
+        raise Rejected(f"the value {value!r} would change the limit from {limit} to {implied}")
 
 
 async def _until_fewer(

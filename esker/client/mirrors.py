@@ -296,8 +296,10 @@ class Copy(Mapping[str, Value]):
         for counted in response.responses:
             assert isinstance(counted, RangeResponse)
             with self._lock:
-                if counted.count == count and epoch == self._epoch == history.epoch:
-                    self._revision = max(self._revision, response.revision)
+                # An event that was applied during the call has made `count` stale.
+                is_same = revision == self._revision and epoch == self._epoch == history.epoch
+                if is_same and counted.count == count:
+                    self._revision = response.revision
 
     async def _changes(self) -> AsyncIterator[Snapshot[Value]]:
         with self._observing() as changed:

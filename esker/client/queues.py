@@ -222,7 +222,7 @@ class Queue:
                 then=[op.put(claim, b"", lease=lease), op.put(attempts, b""), op.get(job)],
                 otherwise=reads,
             )
-            result = TxnResult.of(await channel._call(rpcs.TXN, request, idempotent=True))
+            result = TxnResult.of(await lease._claim(channel, request))
             if result:
                 value, revision = result.found(2)[0].value, result.revision
                 break

@@ -3,9 +3,10 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from msgspec.structs import replace
 
 from esker import client
-from esker.client import op
+from esker.client import op, rpcs
 from tests.cluster.etcd_programs import on_each_server
 from tests.cluster.harness import wait_until
 from tests.cluster.recipes.conftest import eventually
@@ -109,3 +110,31 @@ def test_recipes_work_in_the_child_of_a_fork(member):
         print(len(flags), kv.add("n"))
     """
     assert run(script, member) == ["before the first use", "after b 2", "2 3"]
+
+
+async def test_reach_does_not_skip_a_delete_that_the_watch_has_yet_to_deliver(kv, monkeypatch):
+    """The put arrives while `reach` asks whether the keys are as they were, which they are."""
+    events, responses, call = asyncio.Semaphore(0), client.Watch.responses, client.Client.call
+
+    async def held_back(watch):
+        async for response in responses(watch):
+            for event in response.events:
+                await events.acquire()
+                yield replace(response, events=[event])
+
+    async def overtaken(channel, rpc, request, **options):
+        if rpc is not rpcs.TXN:
+            return await call(channel, rpc, request, **options)
+        events.release()
+        await eventually(lambda: "gone" in flags)
+        response = await call(channel, rpc, request, **options)
+        events.release()
+        return response
+
+    monkeypatch.setattr(client.Watch, "responses", held_back)
+    async with kv.mirror("f/") as flags:
+        await kv.put("f/gone", "")
+        deleted = await kv.delete("f/gone")
+        monkeypatch.setattr(client.Client, "call", overtaken)
+        await flags.reach(deleted.revision)
+        assert flags == {}

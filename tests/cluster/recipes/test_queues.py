@@ -197,3 +197,13 @@ def test_a_blocking_consumer(blocking, member):
     with pytest.raises(client.QueueEmpty), jobs.take(wait=0.2):
         pytest.fail("the queue is empty")
     assert time.monotonic() - started >= 0.2
+
+
+async def test_a_claim_of_unknown_outcome_does_not_outlive_its_attempt(kv, other, lose):
+    jobs = kv.queue("q")
+    await jobs.put("removed")
+    lose(b"q/attempts:", "response", meanwhile=lambda: other.delete("q/job:", prefix=True))
+    with pytest.raises(client.QueueEmpty):
+        async with jobs.take(ttl=600, wait=0):
+            pass
+    assert await kv.count("q/lock:", prefix=True) == 0

@@ -1,5 +1,5 @@
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 
 import pytest
@@ -113,3 +113,27 @@ def test_a_generator_that_is_collected_on_the_clients_thread_releases_its_lock(b
     blocking.update("a", lambda _: dropped.clear() or "")
     with blocking.lock("s", wait=30):
         assert blocking.count("s/", prefix=True) == 1
+
+
+async def test_a_late_claim_does_not_bring_a_released_lock_back(kv, lose, monkeypatch):
+    monkeypatch.setattr("esker.client.locks._BUSY_SECONDS", 600)
+    late = lose(b"invoices/", "request")
+    for name in ("before", "invoices"):
+        async with kv.lock(name, ttl=600):
+            pass
+    async with kv.lock("after", ttl=600):
+        with suppress(client.LeaseNotFound):
+            await late[0]()
+        assert await kv.count("invoices/", prefix=True) == 0
+
+
+async def test_a_value_cannot_change_a_limit(kv):
+    async with kv.lock("s", limit=2) as slot, kv.campaign("e", "first") as leader:
+        for lock, value in ((slot, "busy"), (leader, "semaphore of 2")):
+            with pytest.raises(client.Rejected, match="limit"):
+                await lock.proclaim(value)
+        async with kv.lock("s", limit=2, wait=0):
+            assert (await kv.leader("e")).value == b"first"
+    with pytest.raises(client.Rejected, match="limit"):
+        async with kv.campaign("e", "semaphore of 2"):
+            pass
