@@ -41,7 +41,7 @@ def imports(node: ast.AST) -> Iterator[str]:
 
 
 def client_sources() -> dict[str, Path]:
-    """Map each path in the distribution, such as `esker/mvcc/kv.py`, to its source file."""
+    """Map each path in the distribution, such as `esker/protocol/kv.py`, to its source file."""
     own = (path.relative_to(ROOT).with_suffix("") for path in ROOT.glob("esker/client/**/*.py"))
     pending = {".".join(path.parts).removesuffix(".__init__") for path in own}
     seen, sources = {""}, {}

@@ -2,6 +2,7 @@
 
     esker.client    the client for esker and etcd, which `esker.connect` returns
     esker.embedded  a member inside a program, which `esker.serve` returns
+    esker.protocol  the messages, RPCs and errors that clients and members share
     esker.raft      the replicated log
     esker.mvcc      the multi-version key-value store
     esker.node      a cluster member, built on both

@@ -17,7 +17,7 @@ from esker.client import (
     op,
     rpcs,
 )
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     DeleteRangeRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,

@@ -20,8 +20,8 @@ from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError
 from esker.client import BlockingClient, Error, Unimplemented, rpcs
 from esker.client.probes import read_page, reported_quota
-from esker.node.api.messages import SpaceRequest
 from esker.node.api.timeline import Timeline
+from esker.protocol.messages import SpaceRequest
 from esker.reporter import Reporter
 from esker.snapshots.download import download
 

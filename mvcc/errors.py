@@ -5,12 +5,14 @@ A rejected request is reported to the client. Corruption or a backend failure st
 
 from __future__ import annotations
 
+from esker.protocol import errors
+
 
 class MvccError(Exception):
     """The base class of this package's errors."""
 
 
-class Compacted(MvccError):
+class Compacted(MvccError, errors.Compacted):
     """A read is below the compact revision, or a compaction is not above it."""
 
     def __init__(self, revision: int, compact_revision: int) -> None:
@@ -19,7 +21,7 @@ class Compacted(MvccError):
         self.compact_revision = compact_revision
 
 
-class FutureRevision(MvccError):
+class FutureRevision(MvccError, errors.FutureRevision):
     """A revision is above the current one."""
 
     def __init__(self, revision: int, current_revision: int) -> None:

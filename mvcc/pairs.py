@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from typing import overload
 
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.record import decode_put, encode_put
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, keys_in_slice
+from esker.protocol.kv import KeyValue
 
 
 class StoredPairs(Sequence[KeyValue]):

@@ -22,9 +22,9 @@ from typing import Final
 from librt.strings import BytesWriter, write_i64_be, write_u32_be
 
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.mvcc.revision import is_tombstone, main_of
-from esker.wire import append_field, append_number, write_varint
+from esker.protocol.kv import Event, EventType, KeyValue
+from esker.protocol.wire import append_field, append_number, write_varint
 
 _HEAD: Final = struct.Struct(">qqqBIBB")
 HEAD_BYTES: Final = 31

@@ -12,11 +12,11 @@ from typing import Final
 from esker.mvcc import steps
 from esker.mvcc.backend import KEY, Backend
 from esker.mvcc.hash_kv import HashKV
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.pairs import StoredPairs, bytes_of
 from esker.mvcc.record import HEAD_BYTES, decode_put
 from esker.mvcc.revision import main_of, sub_of
 from esker.mvcc.tree_index import Span, TreeIndex
+from esker.protocol.kv import KeyValue
 
 FIRST_REV: Final = 1
 """The revision of an empty store. Its first write gets revision 2."""

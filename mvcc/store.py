@@ -12,7 +12,7 @@ from esker.mvcc.backend import KEY, META, Backend, ReadSnapshot
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
-from esker.mvcc.kv import Event, RangeOptions, RangeResult
+from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.record import decode_event
 from esker.mvcc.restore import IndexRestore
 from esker.mvcc.revision import (
@@ -31,6 +31,7 @@ from esker.mvcc.schema import (
 )
 from esker.mvcc.state import FIRST_REV, NEVER_COMPACTED, StoreState
 from esker.mvcc.txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
+from esker.protocol.kv import Event
 
 RESTORE_ROWS: Final = 1000
 """Rows per step of restore() (about 2 ms), so that a member installing a snapshot keeps serving."""

@@ -21,21 +21,14 @@ from msgspec.structs import replace
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.key_index import KeyIndex
-from esker.mvcc.kv import (
-    Event,
-    EventType,
-    KeyValue,
-    RangeOptions,
-    RangeResult,
-    SortOrder,
-    SortTarget,
-)
+from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.pairs import Pairs, StoredPairs, bytes_of
 from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import main_of, row_key, tombstone_key
 from esker.mvcc.state import StoreState
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
 from esker.mvcc.tree_index import Span
+from esker.protocol.kv import Event, EventType, KeyValue, SortOrder, SortTarget
 
 SORT_KEYS: Final = 5000
 """Keys sorted per step (about 2 ms). Longer lists are sorted in runs and then merged."""

@@ -16,10 +16,11 @@ from urllib.parse import unquote
 
 import hpack
 
-from esker.node.api.status import CANCELED, INTERNAL, UNAVAILABLE
 from esker.node.codec.protobuf_codec import prefix
-from esker.node.http2 import frames
-from esker.node.http2.frames import (
+from esker.node.server.grpc.messages import MessageReader
+from esker.node.server.grpc.request import literal
+from esker.protocol.http2 import frames
+from esker.protocol.http2.frames import (
     ACK,
     DEFAULT_WINDOW,
     END_HEADERS,
@@ -29,8 +30,7 @@ from esker.node.http2.frames import (
     Setting,
     frame,
 )
-from esker.node.server.grpc.messages import MessageReader
-from esker.node.server.grpc.request import literal
+from esker.protocol.status import CANCELED, INTERNAL, UNAVAILABLE
 
 RESPONSE_BYTES_MAX = 1 << 30
 

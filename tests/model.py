@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from esker.mvcc.kv import Event, EventType, KeyValue
 from esker.node.api.log_messages import PrefixCountRequest
-from esker.node.api.messages import (
+from esker.node.apply import prefix_quotas
+from esker.protocol.kv import Event, EventType, KeyValue
+from esker.protocol.messages import (
     CompactionRequest,
     CompactionResponse,
     Compare,
@@ -31,8 +32,7 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply import prefix_quotas
+from esker.protocol.quota_messages import PrefixQuotaRequest
 
 
 class Rejected(Exception):

@@ -11,15 +11,14 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from esker.node import api
-from esker.node.api import messages
-from esker.node.api.fields import Field, FieldKind, fields_of
-from esker.wire import write_varint
+from esker import protocol
+from esker.protocol import messages
+from esker.protocol.fields import Field, FieldKind, fields_of
+from esker.protocol.wire import write_varint
 
 MESSAGES: list[Any] = [
     each
-    for module in iter_modules(api.__path__, f"{api.__name__}.")
-    if not module.name.endswith(".log_messages")
+    for module in iter_modules(protocol.__path__, f"{protocol.__name__}.")
     for each in vars(import_module(module.name)).values()
     if isinstance(each, type)
     and issubclass(each, messages.ApiMessage)
@@ -88,7 +87,7 @@ _CLASSES = {named_enums: _all_messages(named_enums) for named_enums in (False, T
 
 
 def google(message: type, *, named_enums: bool = False) -> Any:
-    """Return the protobuf class for a message of `node.api`.
+    """Return the protobuf class for a message of `esker.protocol`.
 
     Enum fields are plain integers unless `named_enums` is set, as the JSON form requires.
     """

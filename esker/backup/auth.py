@@ -15,7 +15,7 @@ from esker.client import (
     rpcs,
 )
 from esker.client.probes import read_gauge
-from esker.node.api.messages import AuthenticateRequest
+from esker.protocol.messages import AuthenticateRequest
 
 log = logging.getLogger(__name__)
 

@@ -35,9 +35,9 @@ from esker.bbolt.layout import Row
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
-from esker.node.codec.descriptors import protobuf_class
 from esker.node.files.etcd_files.convert import append_digest
 from esker.node.files.etcd_files.rows import EtcdKeyValue, EtcdLease, EtcdMember, with_revision
+from esker.protocol.codec.descriptors import protobuf_class
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.files import atomic_write
 

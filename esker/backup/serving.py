@@ -22,8 +22,8 @@ from aiohttp import web
 
 from esker.client.settings import Settings, parse_endpoints
 from esker.node.net.tls import certificate_of, is_valid_for
-from esker.node.net.tls_trust import configure_trust
 from esker.node.runtime.children import run_child
+from esker.protocol.tls_trust import configure_trust
 
 log = logging.getLogger("esker.backup")
 

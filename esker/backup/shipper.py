@@ -61,7 +61,8 @@ from esker.client import (
     rpcs,
 )
 from esker.client.retry import pauses
-from esker.node.api.messages import (
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.messages import (
     LeaseTimeToLiveRequest,
     RangeRequest,
     ResponseHeader,
@@ -69,7 +70,6 @@ from esker.node.api.messages import (
     WatchRequest,
     WatchResponse,
 )
-from esker.node.codec.protobuf import writer
 
 log = logging.getLogger(__name__)
 

@@ -52,14 +52,14 @@ from esker.backup.rebuild import (
 )
 from esker.client import BlockingClient, Compacted, Error, LoginRequired, rpcs
 from esker.mvcc.backend import KEY
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.record import decode_event, message_of
-from esker.node.api.messages import RangeRequest, ResponseHeader
-from esker.node.codec.protobuf import writer
 from esker.node.files.bootstrap import Directories
 from esker.node.files.restore import GENERATION, RestoreError, restore_snapshot
 from esker.node.files.verification import verify_member
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import RangeRequest, ResponseHeader
 from esker.reporter import Reporter
 
 OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"

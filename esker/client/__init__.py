@@ -88,8 +88,8 @@ from esker.client.ranges import Range
 from esker.client.settings import Settings
 from esker.client.ticks import Tick
 from esker.client.watch import Watch
-from esker.mvcc.kv import Event, EventType, KeyValue
-from esker.node.api import messages, rpcs
+from esker.protocol import messages, rpcs
+from esker.protocol.kv import Event, EventType, KeyValue
 
 __all__ = [
     "AuthNotEnabled",

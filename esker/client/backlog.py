@@ -20,9 +20,9 @@ from esker.client import op
 from esker.client.channel import Channel
 from esker.client.errors import Compacted
 from esker.client.watch import Watch
-from esker.mvcc.kv import EventType
-from esker.node.api import rpcs
-from esker.node.api.messages import RangeRequest, RangeResponse, WatchCreateRequest
+from esker.protocol import rpcs
+from esker.protocol.kv import EventType
+from esker.protocol.messages import RangeRequest, RangeResponse, WatchCreateRequest
 
 JOB, LOCK, ATTEMPTS, ID = b"job", b"lock", b"attempts", b"id"
 

@@ -30,9 +30,9 @@ from esker.client.settings import Options, Settings
 from esker.client.ticks import Tick
 from esker.client.twins import Twin, calling, entered, holding, passing, wrapping
 from esker.client.watch import Watch
-from esker.mvcc.kv import Event, KeyValue
-from esker.node.api.messages import RangeResponse, WatchResponse
-from esker.node.api.rpcs import Rpc
+from esker.protocol.kv import Event, KeyValue
+from esker.protocol.messages import RangeResponse, WatchResponse
+from esker.protocol.rpcs import Rpc
 
 P = ParamSpec("P")
 Value = TypeVar("Value")

@@ -1,4 +1,4 @@
-"""Calls any RPC of `node.api.rpcs`, with failover and retries. `Client` builds on this."""
+"""Calls any RPC of `protocol.rpcs`, with failover and retries. `Client` builds on this."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ from esker.client.pool import Link, Pool, timed_out
 from esker.client.retry import Retries, is_read
 from esker.client.settings import Options, Settings, parse_endpoints
 from esker.client.tls import make_context
-from esker.node.api import rpcs, status
-from esker.node.api.messages import (
+from esker.protocol import rpcs, status
+from esker.protocol.messages import (
     LeaseKeepAliveRequest,
     RangeRequest,
     RangeResponse,
     TxnRequest,
     WatchResponse,
 )
-from esker.node.api.rpcs import Kind, Rpc
+from esker.protocol.rpcs import Kind, Rpc
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")

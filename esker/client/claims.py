@@ -23,9 +23,9 @@ from esker.client.channel import Channel
 from esker.client.errors import Compacted
 from esker.client.ranges import Range
 from esker.client.watch import Watch
-from esker.mvcc.kv import EventType, KeyValue, SortOrder, SortTarget
-from esker.node.api import rpcs
-from esker.node.api.messages import LeaderResponse, RangeRequest, RangeResponse, WatchCreateRequest
+from esker.protocol import rpcs
+from esker.protocol.kv import EventType, KeyValue, SortOrder, SortTarget
+from esker.protocol.messages import LeaderResponse, RangeRequest, RangeResponse, WatchCreateRequest
 
 _GRANTED_ID = re.compile(rb"[0-9a-f]{15,16}")
 

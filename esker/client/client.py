@@ -21,9 +21,9 @@ from esker.client.queues import Queue
 from esker.client.ranges import Range
 from esker.client.updates import Change, Updates, adding
 from esker.client.watch import Watch
-from esker.mvcc.kv import KeyValue, SortOrder, SortTarget
-from esker.node.api import rpcs
-from esker.node.api.messages import (
+from esker.protocol import rpcs
+from esker.protocol.kv import KeyValue, SortOrder, SortTarget
+from esker.protocol.messages import (
     CompactionRequest,
     Compare,
     DeleteRangeResponse,

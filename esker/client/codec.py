@@ -11,13 +11,13 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError
 
 from esker.client.errors import Error, Rejected, ambiguous
-from esker.mvcc.kv import EventType, KeyValue
-from esker.node.api import status
-from esker.node.api.fields import Field, FieldKind, fields_of
-from esker.node.api.messages import ResponseHeader
-from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.error_details import RpcErrorInfo, RpcStatus
-from esker.node.codec.protobuf import writer
+from esker.protocol import status
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.codec.error_details import RpcErrorInfo, RpcStatus
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.fields import Field, FieldKind, fields_of
+from esker.protocol.kv import EventType, KeyValue
+from esker.protocol.messages import ResponseHeader
 
 Message = TypeVar("Message")
 Convert = Callable[[Any], Any]

@@ -32,13 +32,13 @@ from esker.client.errors import (
 )
 from esker.client.settings import Address, Settings, log
 from esker.client.tls import describe_failure, make_context
-from esker.node.api import status
-from esker.node.http2.client import ClientEndpoint, encode_headers
-from esker.node.http2.endpoint import NEED_DATA
-from esker.node.http2.events import Data, GoAway, Headers, Reset
-from esker.node.http2.frames import ErrorCode, Kind
-from esker.node.http2.headers import Fields
-from esker.node.http2.sender import NO_TRAILERS
+from esker.protocol import status
+from esker.protocol.http2.client import ClientEndpoint, encode_headers
+from esker.protocol.http2.endpoint import NEED_DATA
+from esker.protocol.http2.events import Data, GoAway, Headers, Reset
+from esker.protocol.http2.frames import ErrorCode, Kind
+from esker.protocol.http2.headers import Fields
+from esker.protocol.http2.sender import NO_TRAILERS
 
 WAITING = "the member is waiting, and serves no clients; its log says why"
 """The reason in an Unreachable for a member that does not have its cluster's state."""

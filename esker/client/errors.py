@@ -11,10 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from esker.mvcc import errors as store
-from esker.node.api import errors as member
-from esker.node.api import status
-from esker.node.api.messages import WatchResponse
+from esker.protocol import errors as member
+from esker.protocol import status
+from esker.protocol.messages import WatchResponse
 
 
 class Error(Exception):
@@ -217,8 +216,8 @@ class Unimplemented(Rejected):
 # -- from a status to an exception: the only code that looks at the text of an error
 
 _TYPES: dict[type[BaseException], type[Error]] = {
-    store.Compacted: Compacted,
-    store.FutureRevision: FutureRevision,
+    member.Compacted: Compacted,
+    member.FutureRevision: FutureRevision,
     member.LeaseNotFound: LeaseNotFound,
     member.RequestTooLarge: RequestTooLarge,
     member.TooManyOps: RequestTooLarge,
@@ -327,7 +326,7 @@ def error_of_cancellation(response: WatchResponse) -> Error:
     """Return the exception for a watch that the server has canceled."""
     reason = response.cancel_reason.rpartition(" desc = ")[2]
     if response.compact_revision:
-        reason = status.STATUSES[store.Compacted].text
+        reason = status.STATUSES[member.Compacted].text
     kind = _BY_TEXT.get(reason, Rejected)
     error = kind(reason or "the member canceled the watch without giving a reason")
     error.cancellation = response

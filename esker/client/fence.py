@@ -19,9 +19,9 @@ from msgspec.structs import replace
 
 from esker.client import op
 from esker.client.retry import is_read
-from esker.node.api import rpcs
-from esker.node.api.messages import RangeRequest, TxnRequest, TxnResponse
-from esker.node.api.rpcs import Rpc
+from esker.protocol import rpcs
+from esker.protocol.messages import RangeRequest, TxnRequest, TxnResponse
+from esker.protocol.rpcs import Rpc
 
 
 class Held(Protocol):

@@ -12,8 +12,8 @@ from contextlib import suppress
 from operator import attrgetter
 
 from esker.client.errors import Rejected, Restored
-from esker.mvcc.kv import EventType, KeyValue
-from esker.node.api.messages import (
+from esker.protocol.kv import EventType, KeyValue
+from esker.protocol.messages import (
     PutRequest,
     RangeRequest,
     RangeResponse,

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 from esker.client.channel import Channel
 from esker.client.errors import Error, LeaseLost, LeaseNotFound, OutcomeUnknown, Unavailable
 from esker.client.settings import log
-from esker.node.api import rpcs
-from esker.node.api.messages import (
+from esker.protocol import rpcs
+from esker.protocol.messages import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
     LeaseRevokeRequest,

@@ -27,9 +27,9 @@ from esker.client.leases import Lease, hold_lease, spares_of
 from esker.client.op import Condition, Data, TxnResult
 from esker.client.ticks import Missed, Tick, ticks
 from esker.client.watch import Watch
-from esker.mvcc.kv import KeyValue
-from esker.node.api import rpcs
-from esker.node.api.messages import FilterType, RangeRequest, RangeResponse, WatchCreateRequest
+from esker.protocol import rpcs
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import FilterType, RangeRequest, RangeResponse, WatchCreateRequest
 
 ENTRY_SECONDS_MIN = 1.0
 """The cluster has this long to say whether a lock is free, however short `wait` is."""

@@ -23,9 +23,9 @@ from esker.client.ranges import Range
 from esker.client.retry import PAUSE_SECONDS_MAX
 from esker.client.settings import log
 from esker.client.watch import Watch
-from esker.mvcc.kv import KeyValue
-from esker.node.api import rpcs
-from esker.node.api.messages import RangeRequest, RangeResponse, WatchCreateRequest
+from esker.protocol import rpcs
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import RangeRequest, RangeResponse, WatchCreateRequest
 
 Value = TypeVar("Value")
 

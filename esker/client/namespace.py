@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from esker.client.op import key_range
-from esker.mvcc.kv import Event, KeyValue
-from esker.node.api.messages import ApiMessage, LeaseTimeToLiveResponse, WatchCreateRequest
-from esker.node.api.rpcs import Rpc
+from esker.protocol.kv import Event, KeyValue
+from esker.protocol.messages import ApiMessage, LeaseTimeToLiveResponse, WatchCreateRequest
+from esker.protocol.rpcs import Rpc
 
 Message = TypeVar("Message")
 

@@ -16,8 +16,8 @@ from typing import Generic, NoReturn, Protocol, TypeVar
 
 from msgspec.structs import asdict, replace
 
-from esker.mvcc.kv import KeyValue
-from esker.node.api.messages import (
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import (
     Compare,
     CompareResult,
     CompareTarget,

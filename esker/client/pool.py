@@ -20,9 +20,9 @@ from esker.client.history import History
 from esker.client.settings import Settings
 from esker.client.shared import Renewals, StartAlone, Watcher, Watchers
 from esker.client.tls import describe_failure
-from esker.node.api import rpcs
-from esker.node.api.messages import AuthenticateRequest, WatchCreateRequest
-from esker.node.api.rpcs import Kind, Rpc
+from esker.protocol import rpcs
+from esker.protocol.messages import AuthenticateRequest, WatchCreateRequest
+from esker.protocol.rpcs import Kind, Rpc
 
 _NEEDS_LEADER = (b"hasleader", b"true")
 _DUPLEX = Kind.DUPLEX

@@ -28,8 +28,8 @@ from esker.client.op import Condition, Data, Operation, TxnResult, to_bytes
 from esker.client.receipts import commit
 from esker.client.retry import PAUSE_SECONDS_MAX
 from esker.client.settings import log
-from esker.node.api import rpcs, status
-from esker.node.api.messages import PutRequest, RangeRequest
+from esker.protocol import rpcs, status
+from esker.protocol.messages import PutRequest, RangeRequest
 
 JOB_BYTES_MAX = 1 << 20
 """Well below a member's limit for a request, so that every job can be moved to the dead letters."""

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from msgspec.structs import replace
 
 from esker.client.channel import Channel
-from esker.mvcc.kv import KeyValue, SortOrder, SortTarget
-from esker.node.api import rpcs
-from esker.node.api.messages import RangeRequest, RangeResponse
+from esker.protocol import rpcs
+from esker.protocol.kv import KeyValue, SortOrder, SortTarget
+from esker.protocol.messages import RangeRequest, RangeResponse
 
 PAGE_KEYS = 10_000
 PAGE_BYTES = 8 << 20

@@ -29,8 +29,8 @@ from esker.client.errors import (
 from esker.client.leases import Spare, grant, is_young
 from esker.client.op import TxnResult
 from esker.client.retry import pauses
-from esker.node.api import rpcs
-from esker.node.api.messages import Compare
+from esker.protocol import rpcs
+from esker.protocol.messages import Compare
 
 PREFIX = b".esker/"
 """Where the recipes keep their short-lived keys, out of the way of watches and mirrors."""

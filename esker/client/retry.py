@@ -29,8 +29,8 @@ from esker.client.errors import (
 )
 from esker.client.pool import Pool
 from esker.client.settings import Settings
-from esker.node.api.messages import TxnRequest
-from esker.node.api.rpcs import Rpc
+from esker.protocol.messages import TxnRequest
+from esker.protocol.rpcs import Rpc
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.05, 1.0
 """An election takes about a second."""

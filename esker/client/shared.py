@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from esker.client.codec import encode, parse
 from esker.client.connection import Inbox, Stream
 from esker.client.errors import Error, InvalidToken, LoginRequired, Unavailable, ambiguous
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     EmptyMessage,
     LeaseKeepAliveResponse,
     WatchCancelRequest,

@@ -14,8 +14,8 @@ from typing import Literal, get_args
 from esker.client import fence, op
 from esker.client.channel import Channel
 from esker.client.receipts import commit
-from esker.mvcc.kv import KeyValue
-from esker.node.api import rpcs
+from esker.protocol import rpcs
+from esker.protocol.kv import KeyValue
 
 Missed = Literal["latest", "all"]
 

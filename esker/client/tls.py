@@ -7,7 +7,7 @@ import ssl
 
 from esker.client.errors import InvalidSettings
 from esker.client.settings import Settings
-from esker.node.net.tls_trust import configure_trust
+from esker.protocol.tls_trust import configure_trust
 
 
 def make_context(settings: Settings, protocol: str) -> ssl.SSLContext:

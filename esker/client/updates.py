@@ -21,9 +21,9 @@ from esker.client.errors import LockLost
 from esker.client.locks import hold_lock
 from esker.client.op import Data, to_bytes
 from esker.client.receipts import PREFIX, commit
-from esker.mvcc.kv import KeyValue
-from esker.node.api import rpcs
-from esker.node.api.messages import Compare
+from esker.protocol import rpcs
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import Compare
 
 Change = Callable[[bytes | None], Data]
 

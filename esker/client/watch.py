@@ -21,9 +21,9 @@ from esker.client.errors import Error, error_of_cancellation
 from esker.client.pool import Link
 from esker.client.retry import Retries
 from esker.client.shared import ALL_WATCHES, StartAlone, Watcher
-from esker.mvcc.kv import Event
-from esker.node.api import rpcs
-from esker.node.api.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from esker.protocol import rpcs
+from esker.protocol.kv import Event
+from esker.protocol.messages import WatchCreateRequest, WatchRequest, WatchResponse
 
 _STABLE_SECONDS = 1.0
 """If a stream has lasted this long, its failure starts a new round of retries, without a pause."""

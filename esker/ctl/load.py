@@ -15,7 +15,7 @@ from typing import NamedTuple
 from esker.client import AuthNotEnabled, Client, Error, Rejected, Settings, rpcs
 from esker.client.settings import parse_endpoints
 from esker.ctl.options import error_text
-from esker.node.api.messages import AuthenticateRequest, PutRequest
+from esker.protocol.messages import AuthenticateRequest, PutRequest
 
 RECONNECT_SECONDS = 0.05
 

@@ -20,12 +20,12 @@ from msgspec.structs import asdict
 
 from esker.client import KeyValue
 from esker.ctl.options import BAD_FEATURE, fail, setting, write_format
-from esker.node.api.fields import FieldKind
-from esker.node.api.messages import Response, ResponseHeader, RevisionResponse
-from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.dicts import Convert, DictConverters
-from esker.node.codec.protobuf import writer
 from esker.objects.quoting import quoted
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.codec.dicts import Convert, DictConverters
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.fields import FieldKind
+from esker.protocol.messages import Response, ResponseHeader, RevisionResponse
 
 
 class Bare(str):

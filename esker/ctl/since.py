@@ -26,8 +26,8 @@ from esker.backup.rebuild import write_snapshot
 from esker.backup.times import revision_at
 from esker.client import BlockingClient, Unimplemented, rpcs
 from esker.ctl.progress import TERMINAL
-from esker.node.api.messages import RangeRequest
 from esker.node.api.timeline import Timeline
+from esker.protocol.messages import RangeRequest
 from esker.space_report import etcd_settings, file_report, member_report
 
 FILE_SECONDS_MIN = 3000

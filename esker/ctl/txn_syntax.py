@@ -23,8 +23,8 @@ import click
 
 from esker.client import op
 from esker.ctl.options import BAD_INPUT, fail
-from esker.node.api.messages import Compare
 from esker.objects.quoting import ESCAPES
+from esker.protocol.messages import Compare
 
 _TARGETS: dict[str, Callable[[bytes], op.Attribute[Any]]] = {
     **dict.fromkeys(("ver", "version"), op.version),

@@ -8,10 +8,10 @@ from contextlib import suppress
 import msgspec
 
 from esker.client import BlockingClient, Unavailable, Unimplemented, op, rpcs
-from esker.node.api.messages import RangeRequest, WatchCreateRequest, WatchRequest
 from esker.node.traffic.counting import Cell, Traffic
 from esker.node.traffic.keys import prefix_of
 from esker.node.traffic.report import WINDOW_SECONDS, Report
+from esker.protocol.messages import RangeRequest, WatchCreateRequest, WatchRequest
 
 
 def measure(client: BlockingClient) -> Report:

@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from esker.advice import FULL_IMMINENT_SECONDS
-from esker.node.api.status import CONNECTION_LIMIT
+from esker.protocol.status import CONNECTION_LIMIT
 from esker.quantile import Buckets
 from esker.units import human_bytes, human_duration
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from esker.client import BlockingClient, Error, InvalidSettings, Unavailable, Unreachable, rpcs
-from esker.node.api.messages import Member, StatusResponse
+from esker.protocol.messages import Member, StatusResponse
 
 
 class MemberUnreachable(Unavailable):

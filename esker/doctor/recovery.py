@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from esker.client import BlockingClient, Compacted, Error, OutcomeUnknown, Unavailable, rpcs
 from esker.doctor.locate import locate
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,

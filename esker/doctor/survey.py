@@ -30,8 +30,8 @@ from esker.client.probes import certificate_expiry, read_page, reported_quota
 from esker.doctor.checks import Problem, examine, headrooms
 from esker.doctor.facts import Headroom, MemberFacts, PrefixLimit
 from esker.doctor.locate import MemberUnreachable, locate
-from esker.node.api.messages import HashKVRequest, Member
 from esker.node.net.tls_expiry import read_expiry
+from esker.protocol.messages import HashKVRequest, Member
 
 _ATTEMPTS = 3
 _ESCAPE = re.compile(r'\\(["\\])')

@@ -27,7 +27,7 @@ from esker.objects.schema import (
     fields_of,
     fields_of_kind,
 )
-from esker.wire import LENGTH_DELIMITED, VARINT, FieldReader, WireError
+from esker.protocol.wire import LENGTH_DELIMITED, VARINT, FieldReader, WireError
 
 MAGIC = b"k8s\0"
 

@@ -14,7 +14,7 @@ from esker.client import (
     UnsupportedForLearner,
     rpcs,
 )
-from esker.node.api.messages import StatusResponse
+from esker.protocol.messages import StatusResponse
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.errors import SnapshotError
 from esker.truncation import DIGEST_BYTES, PAGE_BYTES

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from esker.backup.live_keys import side_by_side
 from esker.client import BlockingClient, KeyValue, rpcs
-from esker.node.api.messages import LeaseTimeToLiveRequest
+from esker.protocol.messages import LeaseTimeToLiveRequest
 
 
 class Action(StrEnum):

@@ -17,7 +17,7 @@ from esker.backup.rebuild import keys_at
 from esker.backup.times import describe_history, revision_at
 from esker.client import BlockingClient, Compacted, KeyValue, PermissionDenied, rpcs
 from esker.client.codec import decode
-from esker.node.api.messages import RangeRequest, ResponseHeader
+from esker.protocol.messages import RangeRequest, ResponseHeader
 from esker.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
 from esker.undo.plan import Change, LeaseOptions, Plan, make_plan

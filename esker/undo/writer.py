@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from esker.client import BlockingClient, KeyValue, LeaseNotFound, RequestTooLarge, TxnResult, op
-from esker.node.api.messages import RangeRequest
+from esker.protocol.messages import RangeRequest
 from esker.undo.plan import Change, Reason, is_alive
 
 BATCH_BYTES = 1 << 20

@@ -15,11 +15,12 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from esker.mvcc.kv import Event, EventType, Notice, event_bytes
+from esker.mvcc.kv import Notice, event_bytes
 from esker.mvcc.revision import first_row_key
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits, Watcher
 from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
+from esker.protocol.kv import Event, EventType
 
 _FIRST_ROWS: Final = 4
 """Rows in the first read of history. At up to 1.5 MiB per row, that is at most 6 MiB."""

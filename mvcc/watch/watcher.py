@@ -18,7 +18,8 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from esker.mvcc.kv import Event, Notice, WatchMessage, WatchOptions, event_bytes
+from esker.mvcc.kv import Notice, WatchMessage, WatchOptions, event_bytes
+from esker.protocol.kv import Event
 
 _FIRST_KEY: Final = b"\x00"
 _is_fragment = attrgetter("fragment")

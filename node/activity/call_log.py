@@ -11,14 +11,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
-from esker.node.api import messages as m
-from esker.node.api.errors import NoSpace, TooManyRequests
-from esker.node.api.fields import FieldKind, fields_of
-from esker.node.api.rpcs import RPCS
-from esker.node.api.status import status_of
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.memory import Account
 from esker.node.traffic.keys import main_operation, operations, printable
+from esker.protocol import messages as m
+from esker.protocol.errors import NoSpace, TooManyRequests
+from esker.protocol.fields import FieldKind, fields_of
+from esker.protocol.rpcs import RPCS
+from esker.protocol.status import status_of
 from esker.units import human_duration
 
 log = logging.getLogger("esker.calls")

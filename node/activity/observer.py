@@ -11,7 +11,6 @@ from typing import Any, Final
 from esker.mvcc.kv import WatchMessage
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.node.activity.call_log import Call, CallLog
-from esker.node.api import messages as m
 from esker.node.apply.txn import is_read_only
 from esker.node.runtime.histograms import Durations, doubling
 from esker.node.runtime.memory import Account
@@ -19,6 +18,7 @@ from esker.node.runtime.scheduler import Scheduler
 from esker.node.traffic.counting import Cell, Subject, Traffic
 from esker.node.traffic.keys import main_operation, prefix_of, range_prefix
 from esker.node.traffic.report import WINDOW_SECONDS, Report
+from esker.protocol import messages as m
 
 SAMPLING: Final = 20
 SMALL_BYTES: Final = 8 << 10

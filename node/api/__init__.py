@@ -1,1 +1,1 @@
-"""The API's messages and errors, and the gRPC status of each error."""
+"""The parts of the API that only a member has. The messages and RPCs are in `esker.protocol`."""

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from esker.mvcc import errors as mvcc
-from esker.node.api import errors as apply
-from esker.node.api.status import (
+from esker.protocol import errors as apply
+from esker.protocol.status import (
     CODE_NAMES,
     STATUSES,
     MalformedMessage,
@@ -42,7 +41,7 @@ _SECTIONS = (
     (
         "Fix the request",
         "Nothing changed, and retrying the same request will fail again.",
-        (apply.RequestError, mvcc.MvccError, *_TRANSPORT_ERRORS),
+        (apply.RequestError, apply.Compacted, apply.FutureRevision, *_TRANSPORT_ERRORS),
     ),
     (
         "Retry later",
@@ -116,8 +115,8 @@ ADVICE: dict[type[BaseException], str] = {
     apply.BadLeaderTransferee: "Choose a connected voting member.",
     apply.NotLeader: "Send the request to the leader: `eskerctl endpoint status --cluster`.",
     apply.UnsupportedForLearner: "Use another member. A learner serves only serializable reads.",
-    mvcc.Compacted: "Read the current state, then watch from its revision.",
-    mvcc.FutureRevision: "The revision does not exist yet. Check whether it came from"
+    apply.Compacted: "Read the current state, then watch from its revision.",
+    apply.FutureRevision: "The revision does not exist yet. Check whether it came from"
     " another cluster.",
     apply.LeaseTtlTooLarge: "Use a TTL of at most 9,000,000,000 seconds.",
     MethodNotAllowed: "Use POST.",

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from esker.node.api.fields import Uint64
-from esker.node.api.messages import ApiMessage
+from esker.protocol.fields import Uint64
+from esker.protocol.messages import ApiMessage
 
 
 class MemberAttributesRequest(ApiMessage):

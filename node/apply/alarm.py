@@ -16,9 +16,11 @@ would make some members execute a request that others reject.
 from __future__ import annotations
 
 from esker.mvcc.backend import Backend
-from esker.node.api.errors import Corrupt, NoSpace
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import (
+from esker.node.apply.requests import Request
+from esker.node.apply.schema import ALARM, END, FIRST, alarm_key, alarm_of
+from esker.protocol.errors import Corrupt, NoSpace
+from esker.protocol.messages import (
     AlarmMember,
     AlarmType,
     CompactionRequest,
@@ -28,8 +30,6 @@ from esker.node.api.messages import (
     PutRequest,
     TxnRequest,
 )
-from esker.node.apply.requests import Request
-from esker.node.apply.schema import ALARM, END, FIRST, alarm_key, alarm_of
 
 _BY_OPERATOR = b"operator"
 _REJECTED_WHEN_CORRUPT = (

@@ -32,7 +32,6 @@ from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, Work, finish, keys_in_slice
 from esker.mvcc.store import Store
 from esker.mvcc.txn import sorted_steps
-from esker.node.api.errors import ApplyError, NotLeader
 from esker.node.api.log_messages import (
     AuthTokenRequest,
     LeaseCheckpointRequest,
@@ -40,7 +39,27 @@ from esker.node.api.log_messages import (
     MemberAttributesRequest,
     PrefixCountRequest,
 )
-from esker.node.api.messages import (
+from esker.node.apply.alarm import Alarms
+from esker.node.apply.auth_store import AuthStore
+from esker.node.apply.cluster_quota import ClusterQuota
+from esker.node.apply.downgrade import Downgrade
+from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.lineage import Lineage
+from esker.node.apply.members import ChangeKind, MemberChange, Members
+from esker.node.apply.prefix_quotas import PrefixQuotas
+from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, identity_of
+from esker.node.apply.responses import AuthTokenResponse, MembersResponse
+from esker.node.apply.schema import decoding_rows
+from esker.node.apply.txn import (
+    check_put,
+    conditional_put,
+    delete_steps,
+    end_steps,
+    execute_put,
+    txn_steps,
+)
+from esker.protocol.errors import ApplyError, NotLeader
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmResponse,
@@ -63,26 +82,7 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply.alarm import Alarms
-from esker.node.apply.auth_store import AuthStore
-from esker.node.apply.cluster_quota import ClusterQuota
-from esker.node.apply.downgrade import Downgrade
-from esker.node.apply.lessor import NO_LEASE, Lessor
-from esker.node.apply.lineage import Lineage
-from esker.node.apply.members import ChangeKind, MemberChange, Members
-from esker.node.apply.prefix_quotas import PrefixQuotas
-from esker.node.apply.requests import CLUSTER, AuthRequest, Request, decode, identity_of
-from esker.node.apply.responses import AuthTokenResponse, MembersResponse
-from esker.node.apply.schema import decoding_rows
-from esker.node.apply.txn import (
-    check_put,
-    conditional_put,
-    delete_steps,
-    end_steps,
-    execute_put,
-    txn_steps,
-)
+from esker.protocol.quota_messages import PrefixQuotaRequest
 from esker.raft.core.types import ConfState
 
 Response = (

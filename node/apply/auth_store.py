@@ -23,7 +23,13 @@ from msgspec.structs import replace
 
 from esker.mvcc.backend import Backend
 from esker.mvcc.steps import PAIR_BYTES, Steps, Work
-from esker.node.api.errors import (
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.apply.key_ranges import end_of
+from esker.node.apply.lessor import Lessor
+from esker.node.apply.permissions import NO_PERMISSIONS, PermissionSet, permits
+from esker.node.apply.requests import Caller, Request
+from esker.node.apply.schema import AUTH, AUTH_ROLES, AUTH_STATE, AUTH_USERS, END, FIRST
+from esker.protocol.errors import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
@@ -42,8 +48,7 @@ from esker.node.api.errors import (
     UserExists,
     UserNotFound,
 )
-from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -57,11 +62,6 @@ from esker.node.api.messages import (
     PermissionType,
     RangeRequest,
 )
-from esker.node.apply.key_ranges import end_of
-from esker.node.apply.lessor import Lessor
-from esker.node.apply.permissions import NO_PERMISSIONS, PermissionSet, permits
-from esker.node.apply.requests import Caller, Request
-from esker.node.apply.schema import AUTH, AUTH_ROLES, AUTH_STATE, AUTH_USERS, END, FIRST
 
 ROOT = "root"
 """The user that must exist while authentication is enabled, and the role that permits everything.

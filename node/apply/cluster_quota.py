@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from esker.mvcc.backend import Backend
-from esker.node.api.messages import QuotaAction, QuotaRequest
 from esker.node.apply.schema import CLUSTER, QUOTA
+from esker.protocol.messages import QuotaAction, QuotaRequest
 
 
 class ClusterQuota:

@@ -7,9 +7,9 @@ just report it in their status until it is canceled, while the operator replaces
 from __future__ import annotations
 
 from esker.mvcc.backend import Backend
-from esker.node.api.errors import DowngradeInProgress, NoDowngrade
-from esker.node.api.messages import DowngradeAction, DowngradeRequest
 from esker.node.apply.schema import CLUSTER, DOWNGRADE
+from esker.protocol.errors import DowngradeInProgress, NoDowngrade
+from esker.protocol.messages import DowngradeAction, DowngradeRequest
 
 
 class Downgrade:

@@ -10,7 +10,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import pairwise
 
-from esker.node.api.messages import Permission
+from esker.protocol.messages import Permission
 
 
 class _NoEnd(bytes):

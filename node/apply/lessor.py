@@ -21,8 +21,8 @@ import msgspec
 from esker.mvcc.backend import Backend
 from esker.mvcc.steps import Steps
 from esker.mvcc.txn import LeaseChange, sorted_steps
-from esker.node.api.errors import LeaseExists, LeaseNotFound
 from esker.node.apply.schema import END, FIRST, LEASE, id_key, lease_id_of
+from esker.protocol.errors import LeaseExists, LeaseNotFound
 
 TTL_MAX = 9_000_000_000
 """The maximum TTL in seconds; it still fits in 64 bits as nanoseconds."""

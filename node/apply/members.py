@@ -18,17 +18,7 @@ from typing import TypeVar
 import msgspec
 
 from esker.mvcc.backend import META, Backend
-from esker.node.api.errors import (
-    InvalidArgument,
-    LearnerNotReady,
-    MemberExists,
-    MemberNotFound,
-    MemberUrlsInvalid,
-    NotLearner,
-    PeerUrlExists,
-)
 from esker.node.api.log_messages import MemberAttributesRequest
-from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.responses import MembersResponse
 from esker.node.apply.schema import (
     ADOPTED,
@@ -49,6 +39,16 @@ from esker.node.apply.schema import (
     id_key,
     member_id_of,
 )
+from esker.protocol.errors import (
+    InvalidArgument,
+    LearnerNotReady,
+    MemberExists,
+    MemberNotFound,
+    MemberUrlsInvalid,
+    NotLearner,
+    PeerUrlExists,
+)
+from esker.protocol.messages import Member, MemberUpdateRequest
 from esker.raft.core.types import ConfState
 
 T = TypeVar("T")

@@ -23,7 +23,10 @@ from esker.node.api.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.api.messages import (
+from esker.node.apply.key_ranges import NO_END, KeyRanges, end_of
+from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.requests import Request
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AuthDisableRequest,
@@ -50,10 +53,7 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply.key_ranges import NO_END, KeyRanges, end_of
-from esker.node.apply.lessor import NO_LEASE, Lessor
-from esker.node.apply.requests import Request
+from esker.protocol.quota_messages import PrefixQuotaRequest
 
 _READ, _WRITE = PermissionType.READ, PermissionType.WRITE
 

@@ -28,16 +28,16 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from esker.mvcc.backend import Backend
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.pairs import StoredPairs, bytes_of
 from esker.mvcc.steps import PAIR_BYTES, Steps, Work
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import ReadTxn
-from esker.node.api.errors import InvalidArgument, PrefixQuotaExceeded
-from esker.node.api.messages import DeleteRangeRequest, PutRequest, QuotaAction
-from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.key_ranges import KeyRanges, end_of
 from esker.node.apply.schema import END, FIRST, PREFIX_QUOTAS
+from esker.protocol.errors import InvalidArgument, PrefixQuotaExceeded
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import DeleteRangeRequest, PutRequest, QuotaAction
+from esker.protocol.quota_messages import PrefixQuotaRequest
 
 QUOTAS_MAX = 100
 """The maximum number of quotas. Each has five series in /metrics."""

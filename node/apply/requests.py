@@ -1,6 +1,6 @@
 """The encoding of a request as a Raft log entry.
 
-The API and the log use the same message classes (`node.api`), so a request is decoded once on
+The API and the log use the same message classes (`esker.protocol`), so a request is decoded once on
 arrival and stays the same object until it is applied.
 
 An entry is a one-byte kind, an eight-byte request ID, and the fields as a msgpack map. Defaults are
@@ -28,7 +28,7 @@ from esker.node.api.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AlarmRequest,
     AuthDisableRequest,
     AuthEnableRequest,
@@ -49,7 +49,7 @@ from esker.node.api.messages import (
     QuotaRequest,
     TxnRequest,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
+from esker.protocol.quota_messages import PrefixQuotaRequest
 
 
 class Identity(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from esker.node.api.messages import Member
+from esker.protocol.messages import Member
 
 
 class MembersResponse(msgspec.Struct):

@@ -30,14 +30,17 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult
+from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work, keys_in_slice
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import ReadTxn, WriteTxn
-from esker.node.api.errors import ApplyError, KeyNotFound, LeaseNotFound
-from esker.node.api.messages import (
+from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.prefix_quotas import PrefixQuotas
+from esker.protocol.errors import ApplyError, KeyNotFound, LeaseNotFound
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import (
     Compare,
     CompareResult,
     CompareTarget,
@@ -51,8 +54,6 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.node.apply.lessor import NO_LEASE, Lessor
-from esker.node.apply.prefix_quotas import PrefixQuotas
 
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 

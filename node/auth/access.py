@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING
 from prometheus_client import Metric
 from prometheus_client.core import GaugeMetricFamily
 
-from esker.node.api import errors
-from esker.node.api.messages import LeaseRevokeRequest, RangeRequest, TxnRequest
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.requests import Caller, Identity
 from esker.node.auth.tokens import SimpleTokens
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import LeaseRevokeRequest, RangeRequest, TxnRequest
 
 log = logging.getLogger("esker.auth")
 

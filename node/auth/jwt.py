@@ -16,9 +16,9 @@ import jwt
 import msgspec
 from jwt.algorithms import HMACAlgorithm
 
-from esker.node.api.errors import AuthOldRevision, InvalidAuthToken, VerifyOnly
 from esker.node.apply.requests import Identity
 from esker.node.config.jwt_option import HMAC_METHODS, Signing
+from esker.protocol.errors import AuthOldRevision, InvalidAuthToken, VerifyOnly
 
 if TYPE_CHECKING:
     from esker.node.apply.auth_store import AuthStore

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 import bcrypt
 
-from esker.node.api.errors import InvalidArgument
+from esker.protocol.errors import InvalidArgument
 
 Result = TypeVar("Result")
 

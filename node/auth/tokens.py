@@ -21,8 +21,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from esker.node.api.errors import InvalidAuthToken
 from esker.node.apply.requests import Identity
+from esker.protocol.errors import InvalidAuthToken
 
 if TYPE_CHECKING:
     from esker.node.apply.auth_store import AuthStore

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from esker.mvcc.kv import Event, Notice, WatchMessage
+from esker.mvcc.kv import Notice, WatchMessage
+from esker.protocol.kv import Event
 
 SLICE_EVENTS: Final = 1000
 """The number of events per slice. Encoding them takes a few milliseconds."""

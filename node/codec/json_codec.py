@@ -16,16 +16,7 @@ from msgspec import Raw
 
 from esker.mvcc import kv
 from esker.mvcc.pairs import kv_slices
-from esker.node.api.fields import Field, FieldKind, fields_of, has_header
-from esker.node.api.messages import (
-    DeleteRangeResponse,
-    RangeResponse,
-    ResponseHeader,
-    TxnResponse,
-    WatchResponse,
-)
 from esker.node.codec import json_reader
-from esker.node.codec.dicts import Convert, DictConverters
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.json_text import VALUES_MAX, check_values
 from esker.node.codec.long_responses import (
@@ -36,6 +27,16 @@ from esker.node.codec.long_responses import (
     list_slices,
 )
 from esker.node.codec.protobuf_reader import FIELDS_PER_TXN_OP
+from esker.protocol.codec.dicts import Convert, DictConverters
+from esker.protocol.fields import Field, FieldKind, fields_of, has_header
+from esker.protocol.kv import Event, KeyValue
+from esker.protocol.messages import (
+    DeleteRangeResponse,
+    RangeResponse,
+    ResponseHeader,
+    TxnResponse,
+    WatchResponse,
+)
 
 
 def _scalar_converter(field: Field) -> Convert | None:
@@ -52,13 +53,13 @@ def _scalar_converter(field: Field) -> Convert | None:
 
 _JsonKeyValue: Final[Any] = msgspec.defstruct(
     "KeyValue",
-    [(f.name, Any, None) for f in sorted(fields_of(kv.KeyValue), key=attrgetter("number"))],
+    [(f.name, Any, None) for f in sorted(fields_of(KeyValue), key=attrgetter("number"))],
     omit_defaults=True,
     gc=False,
 )
 
 
-def _kv_to_json(pair: kv.KeyValue) -> Any:
+def _kv_to_json(pair: KeyValue) -> Any:
     """The general converter would add a sixth to the CPU time of a list."""
     created, modified, version, lease = (
         pair.create_revision,
@@ -76,11 +77,11 @@ def _kv_to_json(pair: kv.KeyValue) -> Any:
     )
 
 
-_dicts: Final = DictConverters(_scalar_converter, {kv.KeyValue: _kv_to_json})
+_dicts: Final = DictConverters(_scalar_converter, {KeyValue: _kv_to_json})
 _encode: Final = msgspec.json.Encoder().encode
 _header_to_dict: Final = _dicts.get(ResponseHeader)
 
-_PLACEHOLDER: Final = kv.KeyValue(b"", version=-1)
+_PLACEHOLDER: Final = KeyValue(b"", version=-1)
 _PLACEHOLDER_JSON: Final = _encode(_kv_to_json(_PLACEHOLDER))
 """Stands in for a list of key-values that is encoded later. No real one has that version."""
 
@@ -168,8 +169,8 @@ def _header_of(cluster_id: int, member_id: int, revision: int, term: int) -> dic
     return _header_to_dict(ResponseHeader(cluster_id, member_id, revision, term))
 
 
-def _encode_events(events: Sequence[kv.Event]) -> bytes:
-    return _encode(list(map(_dicts.get(kv.Event), events)))[1:-1]
+def _encode_events(events: Sequence[Event]) -> bytes:
+    return _encode(list(map(_dicts.get(Event), events)))[1:-1]
 
 
 _events = EventEncoder("json", _encode_events, separator=b",")

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 import msgspec
 
-from esker.node.api.fields import BOUNDS, Field, FieldKind, camel_case, fields_of
-from esker.node.api.status import MalformedMessage
 from esker.node.codec.json_text import split_messages
+from esker.protocol.fields import BOUNDS, Field, FieldKind, camel_case, fields_of
+from esker.protocol.status import MalformedMessage
 
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?").fullmatch
 _NUMBER_LENGTH_MAX: Final = 64

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from esker.node.api.status import MalformedMessage
+from esker.protocol.status import MalformedMessage
 
 VALUES_MAX = 16_000
 """The maximum number of values in a request, which takes about 32 ms to decode in the worst case.

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AuthRoleGetResponse,
     AuthRoleListResponse,
     AuthUserGetResponse,

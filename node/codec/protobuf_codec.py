@@ -1,6 +1,6 @@
 """The protobuf codec of the gRPC API.
 
-`node.codec.protobuf` handles single messages. This module adds the response header and encodes long
+`protocol.codec.protobuf` handles single messages. This module adds the header, and encodes long
 responses in slices. Slicing relies on a property of protobuf: concatenating two encoded messages
 of one type merges them, which appends their repeated fields.
 """
@@ -17,8 +17,19 @@ from esker.mvcc import kv
 from esker.mvcc.pairs import StoredPairs, kv_slices
 from esker.mvcc.record import encode_pair, join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
-from esker.node.api.fields import fields_of, has_header
-from esker.node.api.messages import (
+from esker.node.codec.events import EventEncoder, shared_framer
+from esker.node.codec.long_responses import (
+    LISTS,
+    has_long_list,
+    is_long,
+    list_slices,
+)
+from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, reader
+from esker.protocol.codec.dicts import nested_revision
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.fields import fields_of, has_header
+from esker.protocol.kv import Event, EventType
+from esker.protocol.messages import (
     DeleteRangeResponse,
     PutResponse,
     RangeResponse,
@@ -28,17 +39,7 @@ from esker.node.api.messages import (
     TxnResponse,
     WatchResponse,
 )
-from esker.node.codec.dicts import nested_revision
-from esker.node.codec.events import EventEncoder, shared_framer
-from esker.node.codec.long_responses import (
-    LISTS,
-    has_long_list,
-    is_long,
-    list_slices,
-)
-from esker.node.codec.protobuf import writer
-from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, reader
-from esker.wire import LENGTH_DELIMITED, append_field, append_number, write_varint
+from esker.protocol.wire import LENGTH_DELIMITED, append_field, append_number, write_varint
 
 _CACHED_SIZES: Final = 4096
 
@@ -139,10 +140,10 @@ class ProtobufCodec:
         return out.getvalue()
 
 
-def _encode_events(events: Sequence[kv.Event]) -> bytes:
+def _encode_events(events: Sequence[Event]) -> bytes:
     parts: list[bytes] = []
     for event in events:
-        body = b"\x08\x01" if event.type == kv.EventType.DELETE else b""
+        body = b"\x08\x01" if event.type == EventType.DELETE else b""
         for number, pair in ((2, event.kv), (3, event.prev_kv)):
             if pair is not None:
                 encoded = encode_pair(pair)

@@ -1,4 +1,4 @@
-"""Decodes protobuf into the message classes of `node.api.messages`, in one pass.
+"""Decodes protobuf into the message classes of `protocol.messages`, in one pass.
 
 The protobuf library (upb) would need two more passes in Python: one to copy the fields, and one for
 the checks that it lacks. It has no limit on the number of fields, so 2 MB of empty nested messages
@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from msgspec.structs import asdict
 
-from esker.node.api.fields import BOUNDS, Field, FieldKind, fields_of
-from esker.node.api.status import MalformedMessage
-from esker.wire import LENGTH_DELIMITED, VARINT, FieldReader, WireError
+from esker.protocol.fields import BOUNDS, Field, FieldKind, fields_of
+from esker.protocol.status import MalformedMessage
+from esker.protocol.wire import LENGTH_DELIMITED, VARINT, FieldReader, WireError
 
 FIELDS_MAX: Final = 50_000
 """The maximum number of fields in a request, including nested ones. Decoding this many takes up to

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from esker.node.api.errors import InvalidArgument, MemberUrlsInvalid
+from esker.protocol.errors import InvalidArgument, MemberUrlsInvalid
 from esker.raft.net.sockets import PeerUrl
 
 URLS_MAX = 100

@@ -9,12 +9,12 @@ import shlex
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from esker.node.api.messages import Member
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import CHECK_VOLUMES, Directories
 from esker.node.identity.decide import Decision, Row, has_data
 from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Heard, Urls
 from esker.node.storage.damage import move_away_command
+from esker.protocol.messages import Member
 from esker.raft.wal.disk import Disk
 
 

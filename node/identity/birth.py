@@ -14,7 +14,6 @@ from dataclasses import replace
 
 import msgspec
 
-from esker.node.api.messages import Member
 from esker.node.apply.members import Past, first_members, new_id
 from esker.node.files.bootstrap import (
     BootstrapError,
@@ -26,6 +25,7 @@ from esker.node.files.bootstrap import (
 from esker.node.identity.decide import Decision, Row, has_data
 from esker.node.identity.directory import DataDirectory, staged_paths
 from esker.node.identity.facts import Cause, Condition, Flags, Order, Seal
+from esker.protocol.messages import Member
 from esker.raft.core.types import Entry, EntryType, Snapshot
 
 log = logging.getLogger("esker.bootstrap")

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from esker.node.api.messages import Member
 from esker.node.apply.lineage import conflict
 from esker.node.identity.facts import (
     RUNS_ETCD,
@@ -26,6 +25,7 @@ from esker.node.identity.facts import (
     are_different_tokens,
     by_name,
 )
+from esker.protocol.messages import Member
 from esker.raft.core.types import Position
 
 LISTEN_SECONDS = 1.2

@@ -24,7 +24,6 @@ from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.node.api.log_messages import MemberAttributesRequest
-from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, context_of
 from esker.node.apply.members import Members, Past, listed
 from esker.node.apply.requests import decode, is_of_type
@@ -48,6 +47,7 @@ from esker.node.identity.facts import Cause, Condition, Description, Files, Flag
 from esker.node.replication.replica import Replica
 from esker.node.storage.adoption import EtcdFiles
 from esker.node.storage.damage import DamagedFiles, damage_in, read_note, remove_note, write_note
+from esker.protocol.messages import Member
 from esker.raft.core.types import NONE, EntryType, Position
 from esker.raft.core.versions import PROTOCOL_VERSION
 from esker.raft.wal.disk import DiskLock

@@ -11,13 +11,13 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from esker.node.api.errors import ApplyError
-from esker.node.api.messages import Member
 from esker.node.apply.lineage import Summary, conflict
 from esker.node.apply.members import Past, first_members, new_cluster_id, urls_of
 from esker.node.config.peer_urls import check_peer_urls
 from esker.node.config.settings import DEFAULT_TOKEN, NodeConfig
 from esker.node.files.etcd_files.directory import EtcdProgress
+from esker.protocol.errors import ApplyError
+from esker.protocol.messages import Member
 from esker.raft.core.types import Position
 from esker.raft.net.handshake import ETCD_GREETING
 

@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from esker.node.api.messages import Member
 from esker.node.apply.members import Past, urls_of
 from esker.node.identity.decide import has_data
 from esker.node.identity.facts import (
@@ -29,6 +28,7 @@ from esker.node.identity.facts import (
     as_seats,
 )
 from esker.node.identity.survey import PeerPorts, ask
+from esker.protocol.messages import Member
 
 FIRST_VERSION = 4
 """The protocol version in which members began to take orders."""

@@ -13,11 +13,11 @@ from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
-from esker.node.api.messages import Member
 from esker.node.config import values
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.net.kubernetes import CONFIG_MAP, ApiServer
+from esker.protocol.messages import Member
 from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.spec")

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
 from esker.mvcc.watch.watch_stream import WatchStream
-from esker.node.api.errors import StoppedWaiting
+from esker.protocol.errors import StoppedWaiting
 
 
 class InternalWatches:

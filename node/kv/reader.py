@@ -22,16 +22,6 @@ from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import SLICE_BYTES, LongWork
 from esker.mvcc.store import Store
-from esker.node.api import errors
-from esker.node.api.errors import Stopped
-from esker.node.api.messages import (
-    AlarmType,
-    DeleteRangeResponse,
-    RangeRequest,
-    RangeResponse,
-    TxnRequest,
-    TxnResponse,
-)
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import is_serializable, range_steps, read_key, read_txn_steps
@@ -43,6 +33,16 @@ from esker.node.runtime.callbacks import Cancel, Done, TimedDone
 from esker.node.runtime.histograms import Durations
 from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
+from esker.protocol import errors
+from esker.protocol.errors import Stopped
+from esker.protocol.messages import (
+    AlarmType,
+    DeleteRangeResponse,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+)
 
 
 def response_bytes(response: object) -> int:

@@ -27,9 +27,7 @@ from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily
 
 from esker.mvcc.steps import LongWork
-from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
-from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.node.apply.lease_expiry import LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
 from esker.node.config.settings import NodeConfig
@@ -37,6 +35,8 @@ from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import LeaseGrantRequest, LeaseRevokeRequest
 
 log = logging.getLogger("esker.leases")
 

@@ -19,13 +19,13 @@ from functools import partial
 import msgspec
 
 from esker.mvcc.steps import Steps
-from esker.node.api import errors
 from esker.node.apply.lease_expiry import Standing
 from esker.node.config.settings import NodeConfig
 from esker.node.lease.expiry import LeaseClock
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc, Request, Response
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
+from esker.protocol import errors
 from esker.raft.core.types import NONE
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 

@@ -30,8 +30,6 @@ import msgspec
 
 from esker.mvcc.errors import Compacted, FutureRevision, SnapshotExpired
 from esker.mvcc.hash_kv import HashKV
-from esker.node.api import errors
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
@@ -41,6 +39,8 @@ from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.raft.core.types import NONE
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 

@@ -16,11 +16,11 @@ from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.hash_kv import HashKV
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import View
-from esker.node.api import errors
 from esker.node.apply.schema import CLUSTER, TABLES, VERSIONS
 from esker.node.maintenance.snapshots import Snapshots
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import wait_for_callback, wait_for_result
+from esker.protocol import errors
 
 log = logging.getLogger("esker.maintenance")
 

@@ -21,10 +21,10 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from esker.node.api import errors
 from esker.node.api.timeline import Sample, thin
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result
+from esker.protocol import errors
 
 log = logging.getLogger("esker.times")
 

@@ -24,10 +24,10 @@ from typing import BinaryIO, TypeVar
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import Copy
-from esker.node.api.errors import CopyFailed, TooManyRequests
 from esker.node.maintenance import converter
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
+from esker.protocol.errors import CopyFailed, TooManyRequests
 from esker.units import human_bytes
 
 log = logging.getLogger("esker.maintenance")

@@ -12,10 +12,10 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from esker.node.activity.observer import LATENCY_BOUNDS, Observer
-from esker.node.api.status import OK
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histogram, Histograms
 from esker.node.server.counters import ApiCounters
+from esker.protocol.status import OK
 from esker.quantile import Buckets, quantile, since
 
 STEP_SECONDS = 10

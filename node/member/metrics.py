@@ -21,8 +21,6 @@ from typing import Any
 from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import CODE_NAMES
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
 from esker.node.apply.members import Members
 from esker.node.config.settings import NodeConfig
@@ -34,6 +32,8 @@ from esker.node.runtime.histograms import Durations, Histograms
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.server.counters import ApiCounters
 from esker.node.services.methods import Method
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import CODE_NAMES
 from esker.raft.core.versions import PROTOCOL_VERSION
 from esker.raft.net.tcp_transport import TcpTransport
 

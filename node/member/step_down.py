@@ -7,12 +7,12 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from esker.node.api import errors
 from esker.node.apply.members import Members
 from esker.node.config.settings import NodeConfig
 from esker.node.member.shutdown import Shutdown
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_until_true
+from esker.protocol import errors
 from esker.raft.core.types import NONE
 from esker.raft.driver.driver import RaftDriver
 

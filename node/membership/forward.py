@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from esker.node.api import errors
-from esker.node.api.messages import EmptyMessage
 from esker.node.apply.members import Members
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc, Response
+from esker.protocol import errors
+from esker.protocol.messages import EmptyMessage
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 

@@ -16,11 +16,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from esker.node.api.messages import Member
 from esker.node.apply.lineage import Lineage, conflict
 from esker.node.apply.members import Members
 from esker.node.files.bootstrap import MemberIdentity
 from esker.node.identity.facts import Description, describe, read_description
+from esker.protocol.messages import Member
 from esker.raft.core.errors import Diverged
 
 

@@ -6,11 +6,11 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from esker.node.api import errors
 from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.config.settings import NodeConfig
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
+from esker.protocol import errors
 from esker.raft.core.types import NONE
 from esker.raft.core.versions import PROTOCOL_VERSION
 

@@ -22,9 +22,6 @@ import msgspec
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily
 
-from esker.node.api import errors
-from esker.node.api.messages import Member, MemberUpdateRequest
-from esker.node.api.status import status_of
 from esker.node.apply.members import (
     ChangeKind,
     MemberChange,
@@ -42,6 +39,9 @@ from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result, wait_until_true
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import Member, MemberUpdateRequest
+from esker.protocol.status import status_of
 from esker.raft.core.conf_change import ConfChange, ConfChangeType
 from esker.raft.core.types import NONE
 from esker.raft.driver.driver import RaftDriver

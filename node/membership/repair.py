@@ -20,13 +20,13 @@ from typing import NamedTuple
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from esker.node.api import errors
-from esker.node.api.messages import Member
 from esker.node.apply.members import Members, is_under_repair
 from esker.node.apply.requests import CLUSTER
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import Member
 
 log = logging.getLogger("esker.repair")
 

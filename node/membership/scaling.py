@@ -17,9 +17,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from esker.node.api import errors
-from esker.node.api.messages import Member
-from esker.node.api.status import status_of
 from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
 from esker.node.identity.facts import Description
@@ -28,6 +25,9 @@ from esker.node.identity.survey import PeerPorts, ask
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import Member
+from esker.protocol.status import status_of
 from esker.raft.net.throttle import ThrottledWarnings
 from esker.raft.net.transport import Transport
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote, urlencode
 
-from esker.node.net.tls_trust import configure_trust
+from esker.protocol.tls_trust import configure_trust
 
 CONFIG_MAP = "configmap:"
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")

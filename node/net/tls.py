@@ -21,7 +21,7 @@ from esker.node.config.ciphers import OPENSSL_NAMES
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls_alert import ListenerContext
 from esker.node.net.tls_expiry import read_expiry
-from esker.node.net.tls_trust import configure_trust, presented_serials
+from esker.protocol.tls_trust import configure_trust, presented_serials
 
 log = logging.getLogger("esker.tls")
 

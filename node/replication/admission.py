@@ -21,25 +21,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from esker.mvcc.kv import SortOrder
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import has_filters
-from esker.node.api.errors import (
-    ApplyError,
-    NoSpace,
-    PermissionDenied,
-    RequestError,
-    TooManyOps,
-    TooManyRequests,
-)
-from esker.node.api.messages import (
-    LeaseGrantRequest,
-    PutRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
 from esker.node.apply.requests import Caller, Request
 from esker.node.apply.txn import options_of
 from esker.node.replication.quota import Quota
@@ -47,6 +31,22 @@ from esker.node.replication.replica import Replica
 from esker.node.replication.validate import check, check_range
 from esker.node.replication.validate_txn import check_txn
 from esker.node.runtime.callbacks import Cancel, Done
+from esker.protocol.errors import (
+    ApplyError,
+    NoSpace,
+    PermissionDenied,
+    RequestError,
+    TooManyOps,
+    TooManyRequests,
+)
+from esker.protocol.kv import SortOrder
+from esker.protocol.messages import (
+    LeaseGrantRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 
 PUT_OVERHEAD_BYTES: Final = 256
 """The database space that a put takes beyond its key and value: metadata, revision and index."""

@@ -17,9 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
-from esker.node.api import errors
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest
 from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, decode, encode, type_of
 from esker.node.auth.access import AccessControl
 from esker.node.config.settings import NodeConfig
@@ -29,6 +27,8 @@ from esker.node.replication.replica import Replica
 from esker.node.replication.window import WriteWindow
 from esker.node.runtime.callbacks import Cancel, Done, TimedDone, wait_for_result, wait_until_true
 from esker.node.runtime.feature import Feature
+from esker.protocol import errors
+from esker.protocol.messages import DeleteRangeRequest, LeaseRevokeRequest, PutRequest, TxnRequest
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import NONE

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from itertools import count, takewhile
 from typing import Any, Final
 
-from esker.node.api import errors
 from esker.node.runtime.callbacks import Done, TimedDone
+from esker.protocol import errors
 
 COUNTER_BITS: Final = 48
 

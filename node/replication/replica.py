@@ -18,7 +18,6 @@ from mypy_extensions import mypyc_attr
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
-from esker.node.api import errors
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.members import decode_change
 from esker.node.apply.requests import decode, request_id_of, type_of
@@ -27,6 +26,7 @@ from esker.node.runtime.callbacks import run_in_slices, wait_for_result
 from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Durations
 from esker.node.storage.compactor import Compactor
+from esker.protocol import errors
 from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.types import NONE, ConfState, Role, Snapshot, SoftState
 from esker.raft.driver.state_machine import CommittedEntry

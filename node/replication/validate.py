@@ -10,8 +10,13 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from esker.mvcc.kv import SortOrder, SortTarget
-from esker.node.api.errors import (
+from esker.node.api.log_messages import (
+    UserAddRequest,
+    UserChangePasswordRequest,
+)
+from esker.node.apply.lessor import NO_LEASE, TTL_MAX
+from esker.node.apply.requests import NAME_BYTES_MAX, AuthRequest, Request
+from esker.protocol.errors import (
     DowngradeVersionFormat,
     InvalidArgument,
     InvalidSortOption,
@@ -20,11 +25,8 @@ from esker.node.api.errors import (
     LeaseTtlTooLarge,
     ValueProvided,
 )
-from esker.node.api.log_messages import (
-    UserAddRequest,
-    UserChangePasswordRequest,
-)
-from esker.node.api.messages import (
+from esker.protocol.kv import SortOrder, SortTarget
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
@@ -48,9 +50,7 @@ from esker.node.api.messages import (
     QuotaRequest,
     RangeRequest,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply.lessor import NO_LEASE, TTL_MAX
-from esker.node.apply.requests import NAME_BYTES_MAX, AuthRequest, Request
+from esker.protocol.quota_messages import PrefixQuotaRequest
 
 TXN_DEPTH_MAX: Final = 128
 """The maximum nesting depth of transactions. Apply executes them recursively, so this limit is

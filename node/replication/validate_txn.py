@@ -9,11 +9,11 @@ from __future__ import annotations
 from bisect import bisect_left
 from itertools import pairwise
 
-from esker.node.api.errors import DuplicateKey, KeyNotFound, TooManyOps
-from esker.node.api.messages import RequestOp, TxnRequest
 from esker.node.apply.key_ranges import KeyRanges
 from esker.node.apply.txn import the_request
 from esker.node.replication.validate import TXN_DEPTH_MAX, check, check_compare
+from esker.protocol.errors import DuplicateKey, KeyNotFound, TooManyOps
+from esker.protocol.messages import RequestOp, TxnRequest
 
 
 def check_txn(request: TxnRequest, ops_max: int) -> None:

@@ -13,8 +13,8 @@ from itertools import count, takewhile
 
 from sortedcontainers import SortedList
 
-from esker.node.api.errors import ApplyError, TooManyRequests
 from esker.node.runtime.callbacks import Cancel, Done
+from esker.protocol.errors import ApplyError, TooManyRequests
 
 _Place = tuple[int, int]
 """A write's size in bytes, and its number in the order of arrival."""

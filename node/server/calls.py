@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from esker.node.activity.call_log import Abandoned
 from esker.node.activity.observer import Observer
-from esker.node.api.errors import RequestError
-from esker.node.api.fields import wire_size
-from esker.node.api.status import LeaderNeeded, MalformedMessage, MessageTooLarge
 from esker.node.runtime.callbacks import Cancel, TimedDone
 from esker.node.runtime.memory import Account, Hold
 from esker.node.server.counters import ApiCounters
 from esker.node.server.routes import Route
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Credentials, Sink
+from esker.protocol.errors import RequestError
+from esker.protocol.fields import wire_size
+from esker.protocol.status import LeaderNeeded, MalformedMessage, MessageTooLarge
 
 if TYPE_CHECKING:
     from esker.node.runtime.scheduler import Scheduler

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from esker.node.api.rpcs import Kind
 from esker.node.services.methods import Method
+from esker.protocol.rpcs import Kind
 
 VERSIONS_MAX: Final = 50
 """The maximum number of version labels. A client can send any string as its version."""

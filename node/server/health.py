@@ -13,13 +13,13 @@ import asyncio
 from collections.abc import Collection
 from typing import Any, NamedTuple
 
-from esker.node.api.messages import AlarmType, RangeRequest
-from esker.node.api.status import status_of
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import CLUSTER
 from esker.node.kv.reader import Reader
 from esker.node.replication.consensus import Consensus
 from esker.node.server.counters import ApiCounters
+from esker.protocol.messages import AlarmType, RangeRequest
+from esker.protocol.status import status_of
 
 
 class Report(NamedTuple):

@@ -10,9 +10,9 @@ from contextlib import suppress
 
 import msgspec
 
-from esker.node.api.status import UNAVAILABLE
-from esker.node.http2.frames import ErrorCode, go_away
 from esker.node.server.connections import LINGER_SECONDS
+from esker.protocol.http2.frames import ErrorCode, go_away
+from esker.protocol.status import UNAVAILABLE
 
 REFUSALS_MAX = 16
 """Each holds one of the member's reserved file descriptors. Beyond this, the oldest is dropped."""

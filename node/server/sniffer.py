@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from esker.node.api.status import connection_limit
 from esker.node.server.connections import (
     IDLE_SECONDS,
     READ_TIMEOUT_SECONDS,
@@ -14,6 +13,7 @@ from esker.node.server.connections import (
 )
 from esker.node.server.http.connection import HttpConnection
 from esker.node.server.site import Site
+from esker.protocol.status import connection_limit
 
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\n"
 _TLS_HANDSHAKE = b"\x16"

@@ -23,9 +23,6 @@ from mypy_extensions import mypyc_attr
 
 from esker.mvcc.kv import Notice, WatchMessage
 from esker.node.activity.call_log import Abandoned
-from esker.node.api.messages import EmptyMessage
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import CANCELED, OK, ErrorStatus, MalformedMessage
 from esker.node.codec.json_text import split_messages
 from esker.node.runtime.memory import Account
 from esker.node.server.calls import Calls
@@ -34,6 +31,9 @@ from esker.node.server.response_session import ResponseSession
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Session
 from esker.node.services.watch import WatchSession
+from esker.protocol.messages import EmptyMessage
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import CANCELED, OK, ErrorStatus, MalformedMessage
 
 STREAM_BYTES: Final = 6144
 """The memory of an open stream, including a few small responses."""

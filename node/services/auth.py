@@ -11,15 +11,23 @@ from base64 import b64decode
 from collections.abc import Callable
 from typing import Any
 
-from esker.node.api.errors import (
+from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
+from esker.node.apply.requests import AuthRequest, Caller
+from esker.node.auth.access import AccessControl
+from esker.node.auth.passwords import Passwords
+from esker.node.auth.tokens import digest_of, new_token_secret
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.validate import check
+from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
+from esker.node.services.request_tasks import Checkpoint
+from esker.protocol.errors import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
     InvalidArgument,
     NoPasswordUser,
 )
-from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AuthenticateRequest,
     AuthenticateResponse,
     AuthRoleGetRequest,
@@ -33,14 +41,6 @@ from esker.node.api.messages import (
     AuthUserListResponse,
     EmptyMessage,
 )
-from esker.node.apply.requests import AuthRequest, Caller
-from esker.node.auth.access import AccessControl
-from esker.node.auth.passwords import Passwords
-from esker.node.auth.tokens import digest_of, new_token_secret
-from esker.node.replication.consensus import Consensus
-from esker.node.replication.validate import check
-from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
-from esker.node.services.request_tasks import Checkpoint
 
 
 class AuthService:

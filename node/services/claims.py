@@ -18,9 +18,16 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from esker.mvcc.errors import Compacted
-from esker.mvcc.kv import SortOrder, SortTarget, WatchOptions
-from esker.node.api import errors
-from esker.node.api.messages import (
+from esker.mvcc.kv import WatchOptions
+from esker.node.apply.requests import CLUSTER, Caller
+from esker.node.apply.schema import INT64_MAX
+from esker.node.kv.watches import Watches
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.services.kv import Kv
+from esker.protocol import errors
+from esker.protocol.kv import SortOrder, SortTarget
+from esker.protocol.messages import (
     Compare,
     CompareTarget,
     DeleteRangeRequest,
@@ -33,12 +40,6 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.node.apply.requests import CLUSTER, Caller
-from esker.node.apply.schema import INT64_MAX
-from esker.node.kv.watches import Watches
-from esker.node.replication.consensus import Consensus
-from esker.node.runtime.callbacks import wait_for_result
-from esker.node.services.kv import Kv
 
 log = logging.getLogger("esker.claims")
 

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from esker.node.api.messages import (
+from esker.node.apply.members import Members, listed
+from esker.node.apply.requests import Caller
+from esker.node.membership.reconfigure import MemberChanges
+from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import wait_for_result
+from esker.protocol.messages import (
     MemberAddRequest,
     MemberAddResponse,
     MemberListRequest,
@@ -11,11 +16,6 @@ from esker.node.api.messages import (
     MemberRemoveRequest,
     MemberUpdateRequest,
 )
-from esker.node.apply.members import Members, listed
-from esker.node.apply.requests import Caller
-from esker.node.membership.reconfigure import MemberChanges
-from esker.node.replication.consensus import Consensus
-from esker.node.runtime.callbacks import wait_for_result
 
 
 class ClusterService:

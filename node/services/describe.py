@@ -13,10 +13,10 @@ import sys
 import msgspec
 
 from esker import objects
-from esker.node.api.console_messages import DescribeRequest, DescribeResponse
-from esker.node.api.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 from esker.node.apply.requests import Caller
 from esker.node.runtime.children import run_child
+from esker.protocol.console_messages import DescribeRequest, DescribeResponse
+from esker.protocol.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 
 COMMAND = (sys.executable, "-P", "-m", objects.__name__)
 VALUES_MAX = 32

@@ -10,9 +10,14 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 
 from esker.mvcc.errors import Compacted
-from esker.mvcc.kv import EventType, KeyValue, WatchOptions
-from esker.node.api.errors import ClaimFailed
-from esker.node.api.messages import (
+from esker.mvcc.kv import WatchOptions
+from esker.node.apply.requests import Caller
+from esker.node.auth.access import AccessControl
+from esker.node.kv.watches import Watches
+from esker.node.services.claims import Claims, deletion, queue_of, while_claimed
+from esker.protocol.errors import ClaimFailed
+from esker.protocol.kv import EventType, KeyValue
+from esker.protocol.messages import (
     CampaignRequest,
     CampaignResponse,
     LeaderKey,
@@ -24,10 +29,6 @@ from esker.node.api.messages import (
     ResignRequest,
     RevisionResponse,
 )
-from esker.node.apply.requests import Caller
-from esker.node.auth.access import AccessControl
-from esker.node.kv.watches import Watches
-from esker.node.services.claims import Claims, deletion, queue_of, while_claimed
 
 
 class ElectionService:

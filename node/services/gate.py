@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import assert_never
 
-from esker.node.api.errors import RequestError
-from esker.node.api.rpcs import Access
-from esker.node.api.status import LeaderNeeded
 from esker.node.apply.requests import Caller
 from esker.node.auth.access import AccessControl
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Done
 from esker.node.services.methods import Credentials
+from esker.protocol.errors import RequestError
+from esker.protocol.rpcs import Access
+from esker.protocol.status import LeaderNeeded
 
 
 class Gate:

@@ -5,12 +5,12 @@ Only the server as a whole has a status, under the empty name. It is SERVING whe
 
 from __future__ import annotations
 
-from esker.node.api.messages import HealthCheckRequest, HealthCheckResponse, ServingStatus
-from esker.node.api.rpcs import Access, Kind, Rpc
-from esker.node.api.status import NOT_FOUND, RequestFailed
 from esker.node.apply.requests import Caller
 from esker.node.runtime.callbacks import Done
 from esker.node.services.methods import Credentials, Method, Sink
+from esker.protocol.messages import HealthCheckRequest, HealthCheckResponse, ServingStatus
+from esker.protocol.rpcs import Access, Kind, Rpc
+from esker.protocol.status import NOT_FOUND, RequestFailed
 
 
 def check(request: HealthCheckRequest, _caller: Caller, done: Done) -> None:
@@ -41,7 +41,7 @@ class HealthWatch:
 
 
 def health_methods() -> list[Method]:
-    """These are gRPC's own RPCs and not part of etcd's API, so `node.api.rpcs` omits them."""
+    """These are gRPC's own RPCs and not part of etcd's API, so `protocol.rpcs` omits them."""
     messages = HealthCheckRequest, HealthCheckResponse
     return [
         Method(Rpc("Health/Check", *messages, "", Access.PUBLIC), check),

@@ -15,11 +15,11 @@ from tempfile import TemporaryDirectory
 
 import msgspec
 
-from esker.node.api.console_messages import JobRequest, JobResponse
-from esker.node.api.errors import InvalidArgument, TooManyRequests
-from esker.node.api.status import HTTP_STATUS, INTERNAL, RequestFailed
 from esker.node.apply.requests import Caller
 from esker.node.runtime.children import run_child
+from esker.protocol.console_messages import JobRequest, JobResponse
+from esker.protocol.errors import InvalidArgument, TooManyRequests
+from esker.protocol.status import HTTP_STATUS, INTERNAL, RequestFailed
 
 COMMAND = (sys.executable, "-P", "-m", "esker.ctl.ui.jobs")
 JOBS_MAX = 2

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from esker.mvcc.errors import Compacted
-from esker.node.api.messages import (
-    CompactionRequest,
-    DeleteRangeRequest,
-    PutRequest,
-    RangeRequest,
-    TxnRequest,
-)
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import is_read_only
 from esker.node.kv.reader import Reader
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Cancel, Done
 from esker.node.storage.compactor import Compactor
+from esker.protocol.messages import (
+    CompactionRequest,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    TxnRequest,
+)
 
 
 class Kv:

@@ -13,19 +13,6 @@ from typing import Final
 
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, LongWork, Steps, T, Work
 from esker.mvcc.txn import sorted_steps
-from esker.node.api.errors import ApplyError, UnsupportedForLearner
-from esker.node.api.messages import (
-    EmptyMessage,
-    LeaseGrantRequest,
-    LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse,
-    LeaseLeasesResponse,
-    LeaseRevokeRequest,
-    LeaseStatus,
-    LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
-)
-from esker.node.api.rpcs import Access
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.requests import Caller
 from esker.node.apply.schema import INT64_MAX
@@ -36,6 +23,19 @@ from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
 from esker.node.services.gate import Gate
 from esker.node.services.methods import Credentials, Sink
 from esker.node.services.request_tasks import Checkpoint, RequestTasks
+from esker.protocol.errors import ApplyError, UnsupportedForLearner
+from esker.protocol.messages import (
+    EmptyMessage,
+    LeaseGrantRequest,
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    LeaseLeasesResponse,
+    LeaseRevokeRequest,
+    LeaseStatus,
+    LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+)
+from esker.protocol.rpcs import Access
 
 _QUEUED_RENEWAL_BYTES: Final = 48
 """The memory of a lease ID in a deque."""

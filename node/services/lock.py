@@ -4,17 +4,17 @@ the lock until it is deleted or its lease expires.
 
 from __future__ import annotations
 
-from esker.node.api.messages import (
+from esker.node.apply.requests import Caller
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.services.claims import Claims
+from esker.node.services.kv import Kv
+from esker.protocol.messages import (
     DeleteRangeRequest,
     LockRequest,
     LockResponse,
     RevisionResponse,
     UnlockRequest,
 )
-from esker.node.apply.requests import Caller
-from esker.node.runtime.callbacks import wait_for_result
-from esker.node.services.claims import Claims
-from esker.node.services.kv import Kv
 
 
 class LockService:

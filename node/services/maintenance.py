@@ -11,13 +11,23 @@ from collections.abc import AsyncIterator, Awaitable
 from contextlib import suppress
 from typing import BinaryIO, TypeVar
 
-from esker.node.api.errors import (
+from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
+from esker.node.apply.requests import Caller
+from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.replication.consensus import Consensus
+from esker.node.replication.quota import Quota
+from esker.node.replication.replica import Replica
+from esker.node.replication.validate import check
+from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.histograms import Histogram, Histograms
+from esker.node.space.reports import SpaceReports
+from esker.protocol.errors import (
     ApplyError,
     DowngradeVersionFormat,
     DowngradeVersionInvalid,
     InvalidArgument,
 )
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmResponse,
@@ -39,17 +49,7 @@ from esker.node.api.messages import (
     SpaceResponse,
     StatusResponse,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
-from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
-from esker.node.apply.requests import Caller
-from esker.node.maintenance.operations import MaintenanceOperations
-from esker.node.replication.consensus import Consensus
-from esker.node.replication.quota import Quota
-from esker.node.replication.replica import Replica
-from esker.node.replication.validate import check
-from esker.node.runtime.callbacks import wait_for_result
-from esker.node.runtime.histograms import Histogram, Histograms
-from esker.node.space.reports import SpaceReports
+from esker.protocol.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
 
 Result = TypeVar("Result")
 

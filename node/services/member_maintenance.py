@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from esker.node.api.messages import EmptyMessage, MemberRequest, StatusResponse
 from esker.node.apply.requests import Caller
 from esker.node.membership.forward import MemberForwarder
 from esker.node.net.peer_rpc import PeerMethod
 from esker.node.replication.consensus import Consensus
 from esker.node.services.maintenance import MaintenanceService
+from esker.protocol.messages import EmptyMessage, MemberRequest, StatusResponse
 
 STATUS_SECONDS = 2.0
 """The timeout for another member's status, which it serves from memory."""

@@ -21,9 +21,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from esker.node.api.rpcs import Rpc
-from esker.node.api.status import OK, ErrorStatus, status_of
 from esker.node.runtime.histograms import Histogram
+from esker.protocol.rpcs import Rpc
+from esker.protocol.status import OK, ErrorStatus, status_of
 
 if TYPE_CHECKING:
     from esker.mvcc.kv import Notice

@@ -17,21 +17,21 @@ from collections.abc import AsyncGenerator, Iterator
 from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted
-from esker.mvcc.kv import SortOrder, SortTarget
 from esker.mvcc.pairs import StoredPairs, kv_slices
 from esker.mvcc.steps import SLICE_BYTES
 from esker.mvcc.store import Store
 from esker.mvcc.tree_index import Span
 from esker.mvcc.txn import has_filters
-from esker.node.api.errors import LeaderChanged
-from esker.node.api.messages import RangeRequest, RangeResponse, RangeStreamResponse
-from esker.node.api.status import UNIMPLEMENTED, RequestFailed
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import options_of
 from esker.node.kv.reader import Reader
 from esker.node.replication.validate import check_range
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.request_tasks import RequestTasks
+from esker.protocol.errors import LeaderChanged
+from esker.protocol.kv import SortOrder, SortTarget
+from esker.protocol.messages import RangeRequest, RangeResponse, RangeStreamResponse
+from esker.protocol.status import UNIMPLEMENTED, RequestFailed
 
 
 def check_range_stream(request: RangeRequest) -> None:

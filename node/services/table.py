@@ -1,4 +1,4 @@
-"""Binds each RPC in `node.api.rpcs` to its handler."""
+"""Binds each RPC in `protocol.rpcs` to its handler."""
 
 from __future__ import annotations
 
@@ -9,9 +9,6 @@ from inspect import iscoroutinefunction
 from typing import Any
 
 from esker.mvcc.kv import WatchMessage
-from esker.node.api import rpcs
-from esker.node.api.errors import NoSpace, UnsupportedForLearner
-from esker.node.api.status import ErrorInfo, ErrorStatus, opaque_status
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
@@ -32,6 +29,9 @@ from esker.node.services.request_tasks import RequestTasks
 from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
+from esker.protocol import rpcs
+from esker.protocol.errors import NoSpace, UnsupportedForLearner
+from esker.protocol.status import ErrorInfo, ErrorStatus, opaque_status
 
 
 def bind(

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from esker.node.api.console_messages import TimesResponse
-from esker.node.api.messages import EmptyMessage
 from esker.node.apply.requests import Caller
 from esker.node.maintenance.revision_times import RevisionTimes
+from esker.protocol.console_messages import TimesResponse
+from esker.protocol.messages import EmptyMessage
 
 
 class TimesService:

@@ -7,14 +7,14 @@ import asyncio
 import msgspec
 
 from esker.node.activity.observer import Observer
-from esker.node.api.console_messages import TopResponse
-from esker.node.api.errors import MemberNotFound, MemberUnreachable
-from esker.node.api.messages import EmptyMessage
 from esker.node.apply.members import Members
 from esker.node.apply.requests import Caller
 from esker.node.membership.forward import MemberForwarder
 from esker.node.net.peer_rpc import PeerMethod
 from esker.node.traffic.report import WINDOW_SECONDS, MemberState, Report, combined
+from esker.protocol.console_messages import TopResponse
+from esker.protocol.errors import MemberNotFound, MemberUnreachable
+from esker.protocol.messages import EmptyMessage
 
 GRACE_SECONDS = 1.0
 """How much longer than the measurement itself to wait for another member."""

@@ -6,13 +6,13 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from esker.mvcc.kv import WatchOptions
-from esker.node.api.errors import ApplyError, InvalidAuthToken
-from esker.node.api.messages import FilterType, WatchCreateRequest, WatchRequest
-from esker.node.api.status import CODE_NAMES, status_of
 from esker.node.apply.requests import Caller, Identity
 from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
 from esker.node.services.methods import Credentials, Sink
+from esker.protocol.errors import ApplyError, InvalidAuthToken
+from esker.protocol.messages import FilterType, WatchCreateRequest, WatchRequest
+from esker.protocol.status import CODE_NAMES, status_of
 
 _AUTH_DISABLED: Final = -1
 

@@ -15,7 +15,6 @@ import logging
 from contextlib import suppress
 from dataclasses import dataclass
 
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, EmptyMessage
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import CLUSTER
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
@@ -23,6 +22,7 @@ from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
 from esker.node.runtime.feature import Feature
+from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType, EmptyMessage
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 log = logging.getLogger("esker.alarm")

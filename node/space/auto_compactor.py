@@ -22,11 +22,11 @@ from typing import NamedTuple, Protocol
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.node.api.errors import ApplyError
-from esker.node.api.messages import CompactionRequest
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature
+from esker.protocol.errors import ApplyError
+from esker.protocol.messages import CompactionRequest
 
 log = logging.getLogger("esker.compaction")
 

@@ -12,11 +12,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from esker.node.api.errors import ApplyError
 from esker.node.config.settings import NodeConfig
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.feature import Feature
+from esker.protocol.errors import ApplyError
 
 log = logging.getLogger("esker.space")
 

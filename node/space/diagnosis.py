@@ -14,13 +14,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from esker.node.api.errors import ApplyError
 from esker.node.auth.access import AccessControl
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature
 from esker.node.space.reports import SpaceReports
+from esker.protocol.errors import ApplyError
 from esker.units import human_bytes
 
 log = logging.getLogger("esker.space")

@@ -14,12 +14,12 @@ from collections.abc import Iterator
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from esker.node.api.errors import PrefixQuotaExceeded
 from esker.node.api.log_messages import PrefixCountRequest
 from esker.node.apply.prefix_quotas import PrefixQuotas
 from esker.node.apply.requests import CLUSTER
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.feature import Feature
+from esker.protocol.errors import PrefixQuotaExceeded
 from esker.raft.net.throttle import ThrottledWarnings
 
 log = logging.getLogger("esker.quota")

@@ -20,10 +20,10 @@ from collections.abc import Callable, Mapping
 from esker import analyzer
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
-from esker.node.api.errors import AnalysisFailed, TooManyRequests
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
 from esker.node.runtime.feature import Feature
+from esker.protocol.errors import AnalysisFailed, TooManyRequests
 
 CACHE_SECONDS = 30.0
 """How long a report is cached. Each analysis uses a core for seconds, and several people may be

@@ -28,7 +28,6 @@ from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.files import SPARE_BYTES
 from esker.mvcc.store import Store
-from esker.node.api.messages import Member
 from esker.node.apply.applier import restored_applier
 from esker.node.apply.schema import CLUSTER, MEMBERS, TABLES
 from esker.node.config.settings import ADOPTING, NodeConfig
@@ -46,6 +45,7 @@ from esker.node.files.etcd_files.wal import SEGMENT_NAME, is_etcd_segment, segme
 from esker.node.files.restore import first_generation
 from esker.node.runtime.failpoint import Hit, ignore
 from esker.node.storage.damage import WAL_BYTES, read_note, write_note
+from esker.protocol.messages import Member
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.wal import Wal

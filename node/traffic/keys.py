@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,

@@ -22,7 +22,7 @@ from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.overlay import Row
 from esker.mvcc.revision import row_key, tombstone_key
-from esker.wire import write_varint
+from esker.protocol.wire import write_varint
 from tests.etcd_snapshots import read
 from tests.protobuf_messages import field
 

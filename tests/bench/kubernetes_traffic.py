@@ -15,7 +15,7 @@ from typing import NamedTuple
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.overlay import Row
 from esker.mvcc.revision import row_key
-from esker.node.api import messages
+from esker.protocol import messages
 from tests.bench.lean_grpc import Connection, RpcFailed
 from tests.protobuf_messages import field, google
 

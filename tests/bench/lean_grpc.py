@@ -15,9 +15,9 @@ from ssl import SSLContext
 import hpack
 
 from esker.node.codec.protobuf_codec import prefix
-from esker.node.http2 import frames
-from esker.node.http2.frames import ACK, END_HEADERS, END_STREAM, Kind, Setting, frame
 from esker.node.server.grpc.messages import MessageReader
+from esker.protocol.http2 import frames
+from esker.protocol.http2.frames import ACK, END_HEADERS, END_STREAM, Kind, Setting, frame
 from tests.grpc_client import RESPONSE_BYTES_MAX, request_head, split_frames
 
 _head = cache(request_head)

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import grpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
-from esker.node.api import messages
+from esker.protocol import messages
 from tests.cluster.client import ApiError, Client
 from tests.protobuf_messages import google
 

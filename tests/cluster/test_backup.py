@@ -23,9 +23,9 @@ from esker.backup.catalog import Catalog, Point
 from esker.backup.rebuild import snapshot_auth, write_snapshot
 from esker.bbolt.reader import BboltFile
 from esker.client import connect_blocking, rpcs
-from esker.node.api.messages import AuthUserChangePasswordRequest
 from esker.node.codec.protobuf_reader import reader
 from esker.node.files.etcd_files.rows import EtcdLease
+from esker.protocol.messages import AuthUserChangePasswordRequest
 from tests.cluster.backups import (
     BackupProcess,
     ModelWriter,

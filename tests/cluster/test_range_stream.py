@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import grpc
 import pytest
 
-from esker.node.api.messages import RangeRequest, RangeStreamResponse
+from esker.protocol.messages import RangeRequest, RangeStreamResponse
 from tests.cluster.attacks import memory
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok

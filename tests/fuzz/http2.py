@@ -18,13 +18,13 @@ import atheris
 with atheris.instrument_imports(include=["esker", "hpack"]):
     import hpack
 
-    from esker.node.http2 import frames
-    from esker.node.http2.connection import Connection
-    from esker.node.http2.endpoint import NEED_DATA
-    from esker.node.http2.events import Data, Headers, Reset
-    from esker.node.http2.frames import END_HEADERS, END_STREAM, ErrorCode, Kind, frame
-    from esker.node.http2.headers import Fields, HeaderParser, ParsedHeaders
     from esker.node.runtime.memory import Account, MemoryBudget
+    from esker.protocol.http2 import frames
+    from esker.protocol.http2.connection import Connection
+    from esker.protocol.http2.endpoint import NEED_DATA
+    from esker.protocol.http2.events import Data, Headers, Reset
+    from esker.protocol.http2.frames import END_HEADERS, END_STREAM, ErrorCode, Kind, frame
+    from esker.protocol.http2.headers import Fields, HeaderParser, ParsedHeaders
 
 REQUEST = b"\x20\x83\x86\x84"
 """No header table, `:method POST`, `:scheme http`, `:path /`."""

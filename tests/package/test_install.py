@@ -255,7 +255,7 @@ def test_distributions_of_different_commits_refuse_to_run(
     archives: Path, tmp_path: Path, order: int
 ) -> None:
     copy_source(source := tmp_path / "source")
-    with (source / "node/http2/frames.py").open("a") as file:
+    with (source / "esker/protocol/http2/frames.py").open("a") as file:
         file.write("ADDED_LATER = True\n")
     python = new_environment(tmp_path, *[*archives.glob("*.whl"), source / "esker-client"][::order])
     with pytest.raises(AssertionError, match="have overwritten each other"):

@@ -9,9 +9,11 @@ from typing import NamedTuple, get_args
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from esker.node.api import errors
 from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
+from esker.node.apply.key_ranges import KeyRanges, end_of
+from esker.node.apply.requests import CLUSTER, AuthRequest, Caller, Identity, Request, encode
+from esker.protocol import errors
+from esker.protocol.messages import (
     AlarmRequest,
     AuthDisableRequest,
     AuthEnableRequest,
@@ -33,8 +35,6 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.key_ranges import KeyRanges, end_of
-from esker.node.apply.requests import CLUSTER, AuthRequest, Caller, Identity, Request, encode
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine

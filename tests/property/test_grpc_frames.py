@@ -12,10 +12,11 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.api import messages as m
-from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_codec import prefix
-from esker.node.http2.frames import (
+from esker.node.server.sniffer import Sniffer
+from esker.protocol import messages as m
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.http2.frames import (
     END_HEADERS,
     END_STREAM,
     PREFACE,
@@ -24,7 +25,6 @@ from esker.node.http2.frames import (
     frame,
     settings,
 )
-from esker.node.server.sniffer import Sniffer
 from tests.grpc_client import End, GrpcClient, request_head
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember

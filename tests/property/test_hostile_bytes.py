@@ -20,9 +20,6 @@ from hypothesis import strategies as st
 
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import row_key
-from esker.node.api.errors import AuthOldRevision, InvalidAuthToken, RequestError
-from esker.node.api.messages import TxnRequest
-from esker.node.api.status import MalformedMessage
 from esker.node.apply.requests import KINDS, decode, encode, identity_of
 from esker.node.auth.jwt import SignedTokens
 from esker.node.codec.json_codec import decoder
@@ -35,6 +32,9 @@ from esker.node.membership.reconfigure import ChangeRequest
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
+from esker.protocol.errors import AuthOldRevision, InvalidAuthToken, RequestError
+from esker.protocol.messages import TxnRequest
+from esker.protocol.status import MalformedMessage
 from esker.raft import codec
 from esker.raft.core.errors import RaftError, StepRejected
 from esker.raft.core.message import Message, MessageType

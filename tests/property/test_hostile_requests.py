@@ -23,9 +23,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.node.api import log_messages as log
-from esker.node.api import messages as m
-from esker.node.api.fields import Field, FieldKind
-from esker.node.api.status import HTTP_STATUS
+from esker.protocol import messages as m
+from esker.protocol.fields import Field, FieldKind
+from esker.protocol.status import HTTP_STATUS
 from tests.examples import examples
 from tests.property.test_json_codec import objects, texts
 from tests.unit.node.auth_fixture import HASH

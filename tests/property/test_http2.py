@@ -11,12 +11,12 @@ import h2.settings
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.http2.connection import Connection
-from esker.node.http2.endpoint import NEED_DATA
-from esker.node.http2.events import Data, Headers, Reset
-from esker.node.http2.frames import PREFACE
-from esker.node.http2.headers import HeaderParser
 from esker.node.runtime.memory import Account, MemoryBudget
+from esker.protocol.http2.connection import Connection
+from esker.protocol.http2.endpoint import NEED_DATA
+from esker.protocol.http2.events import Data, Headers, Reset
+from esker.protocol.http2.frames import PREFACE
+from esker.protocol.http2.headers import HeaderParser
 
 HEAD = b"\x88"  # :status 200
 TRAILERS = b"\x00\x0bgrpc-status\x010"

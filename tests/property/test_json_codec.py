@@ -10,9 +10,10 @@ from typing import Any
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from esker.mvcc.kv import KeyValue
-from esker.node.api.fields import FieldKind, camel_case, fields_of
-from esker.node.api.messages import (
+from esker.node.codec.json_codec import JsonCodec, decoder
+from esker.protocol.fields import FieldKind, camel_case, fields_of
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import (
     DeleteRangeResponse,
     PutRequest,
     PutResponse,
@@ -21,8 +22,7 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.node.api.status import MalformedMessage
-from esker.node.codec.json_codec import JsonCodec, decoder
+from esker.protocol.status import MalformedMessage
 from tests.examples import examples
 from tests.protobuf_messages import REQUESTS
 

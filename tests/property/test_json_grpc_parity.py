@@ -22,8 +22,11 @@ from google.protobuf.json_format import MessageToDict
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from esker.node.api.fields import Field, FieldKind, fields_of
-from esker.node.api.messages import (
+from esker.node.server.sniffer import Sniffer
+from esker.node.services.methods import Method
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.fields import Field, FieldKind, fields_of
+from esker.protocol.messages import (
     CompactionRequest,
     DeleteRangeRequest,
     EmptyMessage,
@@ -40,11 +43,8 @@ from esker.node.api.messages import (
     WatchRequest,
     WatchResponse,
 )
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import HTTP_STATUS
-from esker.node.codec.protobuf import writer
-from esker.node.server.sniffer import Sniffer
-from esker.node.services.methods import Method
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import HTTP_STATUS
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
 from tests.property.test_hostile_requests import USERS

@@ -8,9 +8,9 @@ from contextlib import suppress
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireRequest
 from esker.node.lease.renewal import Renewed
+from esker.protocol import errors
 from tests.unit.node.lease_fixture import FakeServer
 from tests.unit.waiting import turns
 

@@ -12,16 +12,16 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from esker.mvcc.steps import Steps
-from esker.node.api.errors import ApplyError, LeaseExists, NotLeader
 from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
-from esker.node.api.messages import (
+from esker.node.apply.lease_expiry import SECOND, LeaseExpiry, Standing
+from esker.node.apply.requests import Request
+from esker.protocol.errors import ApplyError, LeaseExists, NotLeader
+from esker.protocol.messages import (
     DeleteRangeRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
     PutRequest,
 )
-from esker.node.apply.lease_expiry import SECOND, LeaseExpiry, Standing
-from esker.node.apply.requests import Request
 from tests.unit.node.apply_fixture import Machine
 
 SCAN = 500

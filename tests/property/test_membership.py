@@ -13,10 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.mvcc.backend import META
-from esker.node.api.errors import ApplyError, LearnerNotReady, MemberExists, PeerUrlExists
 from esker.node.api.log_messages import MemberAttributesRequest
-from esker.node.api.messages import Member as Row
-from esker.node.api.messages import MemberUpdateRequest
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import Applier
 from esker.node.apply.members import ChangeKind, MemberChange, Members, decode_change, encode_change
@@ -24,6 +21,9 @@ from esker.node.apply.requests import decode, encode
 from esker.node.apply.schema import CLUSTER, END, MEMBERS, MEMBERS_REMOVED
 from esker.node.apply.schema import FIRST as LOWEST
 from esker.node.membership.reconfigure import Voter, check_adding, check_promoting, check_quorum
+from esker.protocol.errors import ApplyError, LearnerNotReady, MemberExists, PeerUrlExists
+from esker.protocol.messages import Member as Row
+from esker.protocol.messages import MemberUpdateRequest
 from esker.raft.core.conf_change import (
     ConfChange,
     ConfChangeType,

@@ -13,7 +13,10 @@ from hypothesis import strategies as st
 from esker.mvcc import steps
 from esker.mvcc.lmdb.files import read_file, write_file
 from esker.node.api.log_messages import LeaseExpireRequest, PrefixCountRequest
-from esker.node.api.messages import (
+from esker.node.apply import prefix_quotas
+from esker.node.apply.schema import TABLES
+from esker.node.files.etcd_files.convert import to_esker, to_etcd
+from esker.protocol.messages import (
     Compare,
     DeleteRangeRequest,
     LeaseGrantRequest,
@@ -23,10 +26,7 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply import prefix_quotas
-from esker.node.apply.schema import TABLES
-from esker.node.files.etcd_files.convert import to_esker, to_etcd
+from esker.protocol.quota_messages import PrefixQuotaRequest
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model

@@ -10,14 +10,15 @@ from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from esker.mvcc.kv import KeyValue
-from esker.node.api import messages
-from esker.node.api.fields import Field, FieldKind, fields_of
-from esker.node.api.status import MalformedMessage
-from esker.node.codec import protobuf, protobuf_reader
-from esker.node.codec.descriptors import protobuf_class
+from esker.node.codec import protobuf_reader
 from esker.node.codec.protobuf_codec import ProtobufCodec
-from esker.wire import write_varint
+from esker.protocol import messages
+from esker.protocol.codec import protobuf
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.fields import Field, FieldKind, fields_of
+from esker.protocol.kv import KeyValue
+from esker.protocol.status import MalformedMessage
+from esker.protocol.wire import write_varint
 from tests import protobuf_messages
 from tests.protobuf_messages import MESSAGES, REQUESTS, google
 

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from esker.mvcc.errors import Compacted
 from esker.mvcc.steps import PAIR_BYTES
 from esker.mvcc.store import Store
-from esker.node.api.messages import RangeRequest, RangeResponse, RangeStreamResponse
 from esker.node.codec.protobuf_codec import ProtobufCodec
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.range_stream import RangeStreamService
+from esker.protocol.messages import RangeRequest, RangeResponse, RangeStreamResponse
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import LoneMember
 

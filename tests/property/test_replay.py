@@ -17,7 +17,9 @@ from esker.node.api.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.api.messages import (
+from esker.node.apply.requests import CLUSTER, KINDS, Identity, encode
+from esker.node.apply.schema import TABLES
+from esker.protocol.messages import (
     AlarmRequest,
     AuthDisableRequest,
     AuthEnableRequest,
@@ -42,9 +44,7 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply.requests import CLUSTER, KINDS, Identity, encode
-from esker.node.apply.schema import TABLES
+from esker.protocol.quota_messages import PrefixQuotaRequest
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine

@@ -17,7 +17,7 @@ from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, finish
 from esker.mvcc.store import Store
 from esker.mvcc.txn import ReadTxn, WriteTxn
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     DeleteRangeRequest,
     DeleteRangeResponse,
     PutRequest,

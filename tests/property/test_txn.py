@@ -11,8 +11,13 @@ from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.steps import finish as finish_steps
-from esker.node.api import errors
-from esker.node.api.messages import (
+from esker.node.apply.alarm import puts_something
+from esker.node.apply.requests import Request, encode
+from esker.node.apply.txn import range_steps, read_key
+from esker.node.replication.admission import PUT_OVERHEAD_BYTES, added_bytes
+from esker.node.replication.validate_txn import check_txn
+from esker.protocol import errors
+from esker.protocol.messages import (
     AlarmRequest,
     CompactionRequest,
     Compare,
@@ -25,11 +30,6 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.alarm import puts_something
-from esker.node.apply.requests import Request, encode
-from esker.node.apply.txn import range_steps, read_key
-from esker.node.replication.admission import PUT_OVERHEAD_BYTES, added_bytes
-from esker.node.replication.validate_txn import check_txn
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.client import KeyValue, LeaseNotFound, Rejected, RequestTooLarge, op, rpcs
-from esker.node.api import messages as m
+from esker.protocol import messages as m
 from esker.undo.plan import LeaseOptions, Plan, Reason, make_plan
 from esker.undo.writer import Writer, batches
 

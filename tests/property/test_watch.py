@@ -13,12 +13,13 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from esker.mvcc.compaction import Compaction
-from esker.mvcc.kv import Event, EventType, WatchMessage, WatchOptions, event_bytes
+from esker.mvcc.kv import WatchMessage, WatchOptions, event_bytes
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
-from esker.node.api.messages import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
+from esker.protocol.kv import Event, EventType
+from esker.protocol.messages import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model, in_range

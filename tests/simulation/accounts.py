@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
+from esker.node.apply.requests import CLUSTER, Caller
+from esker.node.apply.txn import the_request
+from esker.protocol.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -28,8 +30,6 @@ from esker.node.api.messages import (
     RequestOp,
     TxnRequest,
 )
-from esker.node.apply.requests import CLUSTER, Caller
-from esker.node.apply.txn import the_request
 from tests.model import Rejected
 
 ROOT = "root"

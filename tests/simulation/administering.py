@@ -6,9 +6,10 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from esker.node.api import errors
 from esker.node.api.log_messages import UserAddRequest, UserChangePasswordRequest
-from esker.node.api.messages import (
+from esker.node.apply.requests import AuthRequest
+from esker.protocol import errors
+from esker.protocol.messages import (
     AuthDisableRequest,
     AuthEnableRequest,
     AuthRoleAddRequest,
@@ -21,8 +22,7 @@ from esker.node.api.messages import (
     Permission,
     RevisionResponse,
 )
-from esker.node.api.rpcs import Access
-from esker.node.apply.requests import AuthRequest
+from esker.protocol.rpcs import Access
 from tests.simulation.accounts import PASSWORDS, ROOT
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimCluster

@@ -11,19 +11,19 @@ from typing import Any, NamedTuple
 import msgspec
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.mvcc.kv import Event, EventType
 from esker.mvcc.revision import decode_row_key, row_key, tombstone_key
-from esker.node.api.errors import PermissionDenied
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import (
+from esker.node.apply.requests import decode, identity_of
+from esker.node.auth.tokens import digest_of
+from esker.protocol.errors import PermissionDenied
+from esker.protocol.kv import Event, EventType
+from esker.protocol.messages import (
     CompactionRequest,
     LeaseGrantRequest,
     LeaseRevokeResponse,
     RangeRequest,
     TxnResponse,
 )
-from esker.node.apply.requests import decode, identity_of
-from esker.node.auth.tokens import digest_of
 from esker.raft.core.types import EntryType
 from tests.model import Rejected
 from tests.simulation.accounts import PASSWORDS, ROOT, Accounts

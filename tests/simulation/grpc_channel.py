@@ -8,16 +8,16 @@ from random import Random
 from typing import Any
 
 from esker.mvcc.errors import Compacted, FutureRevision
-from esker.node.api import messages as m
-from esker.node.api.errors import (
+from esker.protocol import messages as m
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.errors import (
     ApplyError,
     OutcomeUnknown,
     PrefixQuotaExceeded,
     RequestError,
     Retryable,
 )
-from esker.node.api.status import INTERNAL, UNAVAILABLE, status_of
-from esker.node.codec.protobuf import writer
+from esker.protocol.status import INTERNAL, UNAVAILABLE, status_of
 from tests.grpc_client import End, GrpcClient, Message
 from tests.protobuf_messages import read
 from tests.simulation.history import Violation

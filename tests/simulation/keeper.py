@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.api.errors import RequestError, Retryable
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.apply.requests import CLUSTER
 from esker.node.identity.decide import Row
 from esker.node.identity.start import Refused, Restart
 from esker.node.member.parts import Parts
+from esker.protocol.errors import RequestError, Retryable
+from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.raft.wal.replay import WalError
 from tests.simulation.evidence import Evidence
 from tests.simulation.history import History, Violation

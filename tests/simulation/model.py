@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from esker.node.api.log_messages import AuthTokenRequest, LeaseCheckpointRequest, LeaseExpireRequest
-from esker.node.api.messages import (
+from esker.node.apply.requests import decode, identity_of
+from esker.node.apply.responses import AuthTokenResponse
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
@@ -15,8 +17,6 @@ from esker.node.api.messages import (
     RevisionResponse,
     TxnRequest,
 )
-from esker.node.apply.requests import decode, identity_of
-from esker.node.apply.responses import AuthTokenResponse
 from tests.model import Model, Rejected
 from tests.simulation.accounts import CHANGES, Accounts
 

@@ -9,10 +9,10 @@ from contextlib import suppress
 from random import Random
 from unittest.mock import patch
 
-from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import CLUSTER
 from esker.node.identity.recover import RecoveryError
 from esker.node.membership import repair
+from esker.protocol.messages import PutRequest
 from tests.simulation.history import Violation
 from tests.simulation.journal import Journal
 from tests.simulation.keeper import ROOM

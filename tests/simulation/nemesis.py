@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.api.messages import RangeRequest
 from esker.node.runtime.failpoint import FAILPOINTS
+from esker.protocol.messages import RangeRequest
 from tests.simulation.history import History
 from tests.simulation.keeper import ROOM, Keeper
 from tests.simulation.sabotage import Saboteur

@@ -13,15 +13,7 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.api.errors import ApplyError, UserEmpty
 from esker.node.api.log_messages import UserAddRequest
-from esker.node.api.messages import (
-    AuthEnableRequest,
-    AuthRoleAddRequest,
-    AuthUserGrantRoleRequest,
-    PutRequest,
-)
-from esker.node.api.rpcs import Access
 from esker.node.apply.members import listed
 from esker.node.apply.requests import CLUSTER
 from esker.node.files.bootstrap import BootstrapError
@@ -29,6 +21,14 @@ from esker.node.identity.start import Restart
 from esker.node.member.parts import Parts
 from esker.node.services.gate import Gate
 from esker.node.services.methods import ANONYMOUS
+from esker.protocol.errors import ApplyError, UserEmpty
+from esker.protocol.messages import (
+    AuthEnableRequest,
+    AuthRoleAddRequest,
+    AuthUserGrantRoleRequest,
+    PutRequest,
+)
+from esker.protocol.rpcs import Access
 from tests.simulation.history import Violation
 from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume

@@ -9,7 +9,7 @@ _GRPC = (
         "grpc-window-ignored",
         "a member sends more data than the client allows",
         (
-            "node.http2.sender:Sender.send",
+            "protocol.http2.sender:Sender.send",
             "size <= FRAME_BYTES and size <= stream.send_window and size <= self._window",
             "size <= FRAME_BYTES",
         ),
@@ -18,7 +18,7 @@ _GRPC = (
         "grpc-end-overtakes",
         "the trailers are sent before data that is waiting for flow control",
         (
-            "node.http2.sender:Sender.send",
+            "protocol.http2.sender:Sender.send",
             "if stream.backlog is not None:",
             "if stream.backlog is not None and not trailers:",
         ),

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from esker.node.api.messages import QuotaAction
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.api.rpcs import Access
+from esker.protocol.messages import QuotaAction
+from esker.protocol.quota_messages import PrefixQuotaRequest
+from esker.protocol.rpcs import Access
 from tests.simulation.history import History
 from tests.simulation.sim_cluster import SimCluster
 from tests.simulation.swarm import Options

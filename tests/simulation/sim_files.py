@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from msgspec.msgpack import decode, encode
 
 from esker.mvcc.backend import META
-from esker.node.api.messages import Member
 from esker.node.apply import schema
 from esker.node.apply.members import Members, past_of_snapshot
 from esker.node.files.bootstrap import (
@@ -21,6 +20,7 @@ from esker.node.files.bootstrap import (
     open_data,
 )
 from esker.node.files.etcd_files.directory import EtcdDirectory, EtcdProgress
+from esker.protocol.messages import Member
 from esker.raft.core.types import HardState, Snapshot
 from tests.simulation.sim_backend import DatabaseFile, SimBackend, StateFile
 

@@ -8,7 +8,6 @@ from functools import wraps
 from inspect import signature
 from unittest.mock import patch
 
-from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import CLUSTER
 from esker.node.files.bootstrap import STAGING
 from esker.node.identity import start
@@ -17,6 +16,7 @@ from esker.node.identity.directory import staged_paths
 from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Recovery
 from esker.node.identity.start import Refused, Restart
+from esker.protocol.messages import PutRequest
 from tests.simulation.scenario import called, is_sealed, simulate, until
 from tests.simulation.sim_backend import StateFile
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import pytest
 
 from esker.mvcc.backend import KEY
-from esker.node.api.messages import PutRequest
+from esker.protocol.messages import PutRequest
 from tests.simulation.planted import planted
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.scenario import changed, founded, is_sealed, leading, simulate, until

@@ -7,9 +7,9 @@ import re
 
 import pytest
 
-from esker.node.api.messages import Member
 from esker.node.apply.members import first_members, new_cluster_id
 from esker.node.identity.decide import Row
+from esker.protocol.messages import Member
 from tests.docs.pages import ROOT
 from tests.simulation.scenario import is_sealed, until
 from tests.simulation.sim_cluster import TOKEN, Volume

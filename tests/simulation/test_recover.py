@@ -7,12 +7,12 @@ from contextlib import nullcontext, suppress
 
 import pytest
 
-from esker.node.api.messages import Member
 from esker.node.apply.members import ChangeKind
 from esker.node.identity.decide import Row
 from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Recovery, RecoveryError
 from esker.node.runtime.failpoint import RECOVERY_FAILPOINTS
+from esker.protocol.messages import Member
 from tests.simulation.scenario import is_sealed, until
 from tests.simulation.sim_backend import StateFile
 from tests.simulation.sim_discovery import SimDiscovery

@@ -8,10 +8,10 @@ from random import Random
 
 import pytest
 
-from esker.node.api.errors import NoSpace, TooManyRequests
-from esker.node.api.messages import AlarmType, DeleteRangeRequest, PutRequest
 from esker.node.apply.requests import Request
 from esker.node.config.settings import FLOOR_MS
+from esker.protocol.errors import NoSpace, TooManyRequests
+from esker.protocol.messages import AlarmType, DeleteRangeRequest, PutRequest
 from tests.simulation.scenario import founded, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from esker.node.api.errors import RequestTimedOut
-from esker.node.api.messages import LeaseGrantRequest, PutRequest
 from esker.node.apply.requests import Request
+from esker.protocol.errors import RequestTimedOut
+from esker.protocol.messages import LeaseGrantRequest, PutRequest
 from tests.simulation.scenario import called, founded, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember
 

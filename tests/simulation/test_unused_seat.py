@@ -16,9 +16,9 @@ from random import Random
 
 import pytest
 
-from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import CLUSTER
 from esker.node.member.parts import Parts
+from esker.protocol.messages import PutRequest
 from esker.raft.core.message import Message, MessageType
 from tests.simulation.history import History
 from tests.simulation.keeper import Keeper

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from esker.mvcc.store import Store
-from esker.node.api.messages import AlarmType
+from esker.protocol.messages import AlarmType
 from tests.simulation.history import History, Violation, check_membership
 from tests.simulation.sim_cluster import SimCluster, SimMember
 

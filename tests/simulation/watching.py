@@ -15,19 +15,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from esker.mvcc.kv import Event, Notice, WatchMessage, WatchOptions
-from esker.node.api.messages import (
+from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
+from esker.node.kv.watches import Subscription
+from esker.node.member.parts import Parts
+from esker.node.services.methods import Credentials
+from esker.node.services.watch import WatchSession
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.kv import Event
+from esker.protocol.messages import (
     EmptyMessage,
     FilterType,
     WatchCreateRequest,
     WatchRequest,
     WatchResponse,
 )
-from esker.node.codec.protobuf import writer
-from esker.node.kv.watches import Subscription
-from esker.node.member.parts import Parts
-from esker.node.services.methods import Credentials
-from esker.node.services.watch import WatchSession
 from tests.grpc_client import End, Message
 from tests.protobuf_messages import read
 from tests.simulation.grpc_channel import Connection

@@ -11,7 +11,19 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from esker.node.api.errors import (
+from esker.node.apply.requests import Caller
+from esker.node.apply.txn import is_read_only, is_serializable
+from esker.node.member.parts import Parts
+from esker.node.replication.validate_txn import check_txn
+from esker.node.services.auth import AuthService
+from esker.node.services.claims import Claims
+from esker.node.services.gate import Gate
+from esker.node.services.kv import Kv
+from esker.node.services.lease import LeaseService
+from esker.node.services.lock import LockService
+from esker.node.services.methods import Credentials
+from esker.node.services.request_tasks import RequestTasks
+from esker.protocol.errors import (
     ApplyError,
     AuthFailed,
     InvalidAuthToken,
@@ -19,7 +31,7 @@ from esker.node.api.errors import (
     RequestError,
     UserEmpty,
 )
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     CompactionRequest,
     Compare,
     DeleteRangeRequest,
@@ -34,19 +46,7 @@ from esker.node.api.messages import (
     TxnRequest,
     UnlockRequest,
 )
-from esker.node.api.rpcs import Access
-from esker.node.apply.requests import Caller
-from esker.node.apply.txn import is_read_only, is_serializable
-from esker.node.member.parts import Parts
-from esker.node.replication.validate_txn import check_txn
-from esker.node.services.auth import AuthService
-from esker.node.services.claims import Claims
-from esker.node.services.gate import Gate
-from esker.node.services.kv import Kv
-from esker.node.services.lease import LeaseService
-from esker.node.services.lock import LockService
-from esker.node.services.methods import Credentials
-from esker.node.services.request_tasks import RequestTasks
+from esker.protocol.rpcs import Access
 from tests.grpc_client import End
 from tests.simulation.accounts import PASSWORDS, ROOT
 from tests.simulation.grpc_channel import METHODS, Channel

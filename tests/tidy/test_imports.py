@@ -15,10 +15,11 @@ PURE = (
     "raft.core",
     "mvcc",
     "node.apply",
-    "node.api.fields",
-    "node.api.messages",
+    "protocol.kv",
+    "protocol.fields",
+    "protocol.messages",
     "node.api.log_messages",
-    "node.api.errors",
+    "protocol.errors",
     "bbolt",
 )
 """Functions of their input: replicas and reruns must agree byte for byte."""

@@ -24,8 +24,8 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import Bare, Field, emit_response
 from esker.ctl.parsing import Group
-from esker.node.api import messages as m
 from esker.objects.quoting import quoted
+from esker.protocol import messages as m
 
 Request = TypeVar("Request")
 

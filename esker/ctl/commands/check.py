@@ -18,7 +18,7 @@ from esker.ctl.load import Measured, Plan, put_all
 from esker.ctl.options import BAD_FEATURE, BAD_INPUT, ERROR, fail, new_client
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
-from esker.node.api.messages import CompactionRequest, PutRequest
+from esker.protocol.messages import CompactionRequest, PutRequest
 
 AUTO_COMPACT = click.option("--auto-compact", is_flag=True, help="compact afterwards")
 AUTO_DEFRAG = click.option("--auto-defrag", is_flag=True, help="defragment afterwards")

@@ -21,7 +21,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import BLANK, Bare, Field, as_json, emit, header_fields, human_seconds
 from esker.ctl.parsing import Group
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AlarmType,
     DowngradeInfo,
     HashKVRequest,

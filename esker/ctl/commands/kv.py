@@ -38,15 +38,15 @@ from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
 from esker.ctl.txn_syntax import parse_compare, read_section, split_arguments
 from esker.ctl.views.kv import show
-from esker.mvcc.kv import SortOrder, SortTarget
-from esker.node.api.messages import (
+from esker.objects.quoting import quoted
+from esker.protocol.kv import SortOrder, SortTarget
+from esker.protocol.messages import (
     CompactionRequest,
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
     RangeResponse,
 )
-from esker.objects.quoting import quoted
 from esker.reporter import SILENT
 
 ORDERS = {"": SortOrder.NONE, "ASCEND": SortOrder.ASCEND, "DESCEND": SortOrder.DESCEND}

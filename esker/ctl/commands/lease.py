@@ -20,7 +20,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import Field, as_json, b64, display_id, emit, emit_response, header_fields
 from esker.ctl.parsing import Group
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,

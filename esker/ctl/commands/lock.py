@@ -21,7 +21,7 @@ from esker.ctl.options import ARGS, BAD_ARGUMENTS, fail, new_client
 from esker.ctl.parsing import Command
 from esker.ctl.supervision import Supervised
 from esker.ctl.views.kv import show
-from esker.node.api.messages import RangeResponse
+from esker.protocol.messages import RangeResponse
 
 SESSION_SECONDS = 60
 SIGNALED_COMMAND = 255

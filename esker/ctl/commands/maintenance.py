@@ -21,7 +21,7 @@ from esker.ctl.options import (
 from esker.ctl.output import BLANK, Bare, Field, display_id, emit_response, human_seconds
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmResponse,

@@ -24,7 +24,7 @@ from esker.ctl.options import (
 from esker.ctl.output import BLANK, Field, as_json, display_id, emit, emit_response, header_fields
 from esker.ctl.parsing import Command, Group
 from esker.doctor.locate import MemberUnreachable, locate
-from esker.node.api import messages as m
+from esker.protocol import messages as m
 
 REPLACE_SECONDS = 30.0
 """How long `replace` retries each step. The cluster accepts a membership change only while its

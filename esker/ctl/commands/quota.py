@@ -14,8 +14,8 @@ from esker.ctl.options import BAD_ARGUMENTS, fail, new_client, parse_size
 from esker.ctl.output import Field, as_json, emit, header_fields
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
-from esker.node.api.messages import QuotaAction, QuotaRequest, QuotaResponse
-from esker.node.api.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
+from esker.protocol.messages import QuotaAction, QuotaRequest, QuotaResponse
+from esker.protocol.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
 from esker.units import NO_QUOTA_BYTES, human_bytes
 
 _POLL_SECONDS = 0.2

@@ -36,8 +36,8 @@ from esker.ctl.options import (
 from esker.ctl.output import Bare, Field, as_json, emit, header_fields, pair_fields
 from esker.ctl.parsing import Command
 from esker.ctl.views.kv import pair_lines
-from esker.node.api.messages import WatchResponse
 from esker.objects.quoting import quoted
+from esker.protocol.messages import WatchResponse
 
 _EXEC = "eskerctl.exec"
 

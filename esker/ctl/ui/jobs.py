@@ -15,10 +15,10 @@ import msgspec
 
 from esker.client import BlockingClient, Error, KeyValue, Unavailable, connect_blocking
 from esker.doctor.recovery import NotReady, Recovery
-from esker.node.api.console_messages import JobRequest
-from esker.node.api.messages import RangeRequest
-from esker.node.api.rpcs import RANGE
-from esker.node.api.status import INVALID_ARGUMENT, OUT_OF_RANGE
+from esker.protocol.console_messages import JobRequest
+from esker.protocol.messages import RangeRequest
+from esker.protocol.rpcs import RANGE
+from esker.protocol.status import INVALID_ARGUMENT, OUT_OF_RANGE
 from esker.reporter import SILENT
 from esker.undo.plan import Action, LeaseOptions, Reason, make_plan
 from esker.undo.writer import Writer, batches

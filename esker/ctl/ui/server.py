@@ -26,13 +26,13 @@ from aiohttp.typedefs import Handler
 
 from esker.client import BlockingCall, Error, Rejected, Unimplemented, rpcs
 from esker.ctl.ui.source import Source, in_thread
-from esker.node.api.console_messages import DescribeRequest, DescribeResponse
-from esker.node.api.messages import Response, ResponseHeader, WatchRequest, WatchResponse
-from esker.node.api.status import HTTP_STATUS, INVALID_ARGUMENT, MalformedMessage
 from esker.node.codec.json_codec import JsonCodec, decoder
 from esker.node.web.console import CONTENT_TYPES, HEADERS, file
 from esker.node.web.origins import OriginPolicy
 from esker.objects.describe import describe
+from esker.protocol.console_messages import DescribeRequest, DescribeResponse
+from esker.protocol.messages import Response, ResponseHeader, WatchRequest, WatchResponse
+from esker.protocol.status import HTTP_STATUS, INVALID_ARGUMENT, MalformedMessage
 
 Request = TypeVar("Request")
 

@@ -20,17 +20,17 @@ from esker.ctl.ui.source import About, Handler, Reports
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision, MvccError
 from esker.mvcc.steps import Steps, finish
 from esker.mvcc.store import Store
-from esker.node.api.messages import (
+from esker.node.apply.txn import is_read_only, range_steps, read_txn_steps
+from esker.node.files.etcd_files.convert import ConversionError
+from esker.node.files.restore import copy_database, open_copy
+from esker.protocol.messages import (
     RangeRequest,
     RangeResponse,
     TxnRequest,
     TxnResponse,
     WatchRequest,
 )
-from esker.node.api.status import status_of
-from esker.node.apply.txn import is_read_only, range_steps, read_txn_steps
-from esker.node.files.etcd_files.convert import ConversionError
-from esker.node.files.restore import copy_database, open_copy
+from esker.protocol.status import status_of
 from esker.snapshots.files import check_digest
 
 

@@ -16,16 +16,16 @@ from esker.analyzer.source import SourceError
 from esker.backup.errors import BackupError
 from esker.backup.times import read_timeline
 from esker.client import BlockingCall, BlockingClient, Error
-from esker.node.api.console_messages import TimesResponse
-from esker.node.api.messages import (
+from esker.node.api.timeline import thin
+from esker.protocol.console_messages import TimesResponse
+from esker.protocol.messages import (
     EmptyMessage,
     SpaceRequest,
     SpaceResponse,
     WatchRequest,
     WatchResponse,
 )
-from esker.node.api.rpcs import Rpc
-from esker.node.api.timeline import thin
+from esker.protocol.rpcs import Rpc
 from esker.snapshots.errors import SnapshotError
 
 Result = TypeVar("Result")

@@ -8,7 +8,7 @@ from operator import attrgetter
 
 from esker.client import KeyValue
 from esker.ctl.output import Field, as_json, display_lines, emit, header_fields, pair_fields
-from esker.node.api.messages import DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse
+from esker.protocol.messages import DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse
 
 KvResponse = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 

@@ -22,14 +22,14 @@ from msgspec.structs import replace
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.revision import decode_row_key
-from esker.node.api.fields import Uint32, Uint64
-from esker.node.api.messages import AlarmType, ApiMessage, Member
 from esker.node.api.version import STORAGE_VERSION
 from esker.node.apply.members import urls_of
-from esker.node.codec.descriptors import protobuf_class
 from esker.node.files.etcd_files.convert import ConversionError, open_etcd_file
 from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY, EtcdAlarm
 from esker.node.files.etcd_files.wal import EtcdWal, is_v2_request, read_wal, segments_in
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.fields import Uint32, Uint64
+from esker.protocol.messages import AlarmType, ApiMessage, Member
 from esker.raft.core.types import Entry, EntryType
 from esker.raft.net.sockets import PeerUrl
 

@@ -14,19 +14,19 @@ from typing import Annotated, Any
 import bcrypt
 from msgspec.structs import astuple
 
-from esker.node.api import errors
-from esker.node.api import messages as m
-from esker.node.api.fields import Uint64
 from esker.node.api.log_messages import (
     LeaseCheckpointRequest,
     UserAddRequest,
     UserChangePasswordRequest,
 )
-from esker.node.api.status import MalformedMessage
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.requests import CLUSTER, AuthRequest, Caller, Identity, Request, encode
 from esker.node.codec.protobuf_reader import reader
 from esker.node.files.etcd_files.convert import ConversionError, check_name
+from esker.protocol import errors
+from esker.protocol import messages as m
+from esker.protocol.fields import Uint64
+from esker.protocol.status import MalformedMessage
 from esker.raft.core.types import Entry
 
 _BCRYPT_BYTES, _BCRYPT_COST = 72, 10

@@ -41,9 +41,6 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV
-from esker.node.api.fields import Uint64
-from esker.node.api.messages import ApiMessage, Member, Permission, QuotaAction, UserAddOptions
-from esker.node.api.quota_messages import PrefixQuotaRequest
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.lessor import LeaseRecord
 from esker.node.apply.prefix_quotas import PrefixQuota
@@ -65,9 +62,12 @@ from esker.node.apply.schema import (
     id_key,
     lease_id_of,
 )
-from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import reader
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.fields import Uint64
+from esker.protocol.messages import ApiMessage, Member, Permission, QuotaAction, UserAddOptions
+from esker.protocol.quota_messages import PrefixQuotaRequest
 from esker.raft.net.sockets import PeerUrl
 
 Row = tuple[bytes, bytes]

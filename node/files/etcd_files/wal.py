@@ -17,10 +17,10 @@ from enum import IntEnum
 import google_crc32c
 from google.protobuf.message import DecodeError
 
-from esker.node.api.fields import Uint32, Uint64
-from esker.node.api.messages import ApiMessage
-from esker.node.codec.descriptors import protobuf_class
 from esker.node.files.etcd_files.convert import ConversionError
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.fields import Uint32, Uint64
+from esker.protocol.messages import ApiMessage
 from esker.raft.core.types import Entry, EntryType
 
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")

@@ -5,15 +5,6 @@ from __future__ import annotations
 from math import inf
 
 from esker.mvcc.steps import LongWork
-from esker.node.api.status import (
-    CANCELED,
-    INTERNAL,
-    OK,
-    UNKNOWN,
-    MalformedMessage,
-    MessageTooLarge,
-    RequestFailed,
-)
 from esker.node.codec.protobuf_codec import prefix
 from esker.node.kv.reader import response_bytes
 from esker.node.runtime.memory import Hold
@@ -23,6 +14,15 @@ from esker.node.server.grpc.messages import Inbox, RpcConnection
 from esker.node.server.grpc.request import OK_TRAILERS, GrpcHead, trailers
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials
+from esker.protocol.status import (
+    CANCELED,
+    INTERNAL,
+    OK,
+    UNKNOWN,
+    MalformedMessage,
+    MessageTooLarge,
+    RequestFailed,
+)
 
 
 class GrpcCall:

@@ -12,12 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from math import inf
 
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import RequestFailed
-from esker.node.http2.connection import Connection
-from esker.node.http2.endpoint import NEED_DATA
-from esker.node.http2.events import Data, Headers
-from esker.node.http2.frames import PREFACE, ErrorCode
 from esker.node.server.connections import (
     READ_TIMEOUT_SECONDS,
     WRITE_TIMEOUT_SECONDS,
@@ -35,6 +29,12 @@ from esker.node.server.grpc.request import (
 from esker.node.server.grpc.stream import GrpcStream
 from esker.node.server.http.over_http2 import HttpStream
 from esker.node.server.site import Site
+from esker.protocol.http2.connection import Connection
+from esker.protocol.http2.endpoint import NEED_DATA
+from esker.protocol.http2.events import Data, Headers
+from esker.protocol.http2.frames import PREFACE, ErrorCode
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import RequestFailed
 
 
 class GrpcConnection(ClientConnection):

@@ -9,7 +9,6 @@ from math import inf
 from struct import Struct
 from typing import Final, Protocol
 
-from esker.node.api.status import INTERNAL, MessageTooLarge, RequestFailed
 from esker.node.runtime.memory import Account, Hold
 from esker.node.server.calls import Calls
 from esker.node.server.connections import (
@@ -17,6 +16,7 @@ from esker.node.server.connections import (
     READ_TIMEOUT_SECONDS,
     Connections,
 )
+from esker.protocol.status import INTERNAL, MessageTooLarge, RequestFailed
 
 PREFIX_BYTES: Final = 5
 """A message starts with a compression flag (1 byte) and its length (4 bytes)."""

@@ -11,18 +11,18 @@ from urllib.parse import quote
 
 import msgspec
 
-from esker.node.api.status import (
+from esker.node.server.calls import Calls
+from esker.node.server.routes import Route
+from esker.node.services.methods import ANONYMOUS, Credentials
+from esker.protocol.codec.error_details import status_message
+from esker.protocol.http2.headers import Fields, HeaderParser
+from esker.protocol.status import (
     INTERNAL,
     INVALID_ARGUMENT,
     UNIMPLEMENTED,
     ErrorStatus,
     RequestFailed,
 )
-from esker.node.codec.error_details import status_message
-from esker.node.http2.headers import Fields, HeaderParser
-from esker.node.server.calls import Calls
-from esker.node.server.routes import Route
-from esker.node.services.methods import ANONYMOUS, Credentials
 
 CONTENT_TYPE = b"application/grpc"
 _TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}

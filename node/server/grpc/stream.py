@@ -6,10 +6,10 @@ from itertools import groupby
 from math import inf
 from typing import Final
 
-from esker.node.api.status import INTERNAL, ErrorStatus, MalformedMessage, RequestFailed
 from esker.node.server.grpc.messages import Inbox, RpcConnection
 from esker.node.server.grpc.request import GrpcHead, trailers
 from esker.node.server.streams import Stream
+from esker.protocol.status import INTERNAL, ErrorStatus, MalformedMessage, RequestFailed
 
 BACKLOG_BYTES = 64 << 10
 """With more unsent data than this, the stream is full until the client has read all of it."""

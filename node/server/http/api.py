@@ -6,16 +6,6 @@ import asyncio
 from collections.abc import Iterator, Mapping
 
 from esker.mvcc.steps import SLICE_BYTES
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import (
-    CANCELED,
-    OK,
-    ErrorStatus,
-    MessageTooLarge,
-    MethodNotAllowed,
-    NotFound,
-    status_of,
-)
 from esker.node.kv.reader import response_bytes
 from esker.node.server.calls import Calls, UnaryCall
 from esker.node.server.connections import Exchange
@@ -25,6 +15,16 @@ from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials
 from esker.node.web.origins import OriginPolicy
 from esker.node.web.response import JSON, Response
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import (
+    CANCELED,
+    OK,
+    ErrorStatus,
+    MessageTooLarge,
+    MethodNotAllowed,
+    NotFound,
+    status_of,
+)
 
 SLICED_BYTES_MIN = 1 << 20
 """A larger response is written in slices, as fast as the client reads them."""

@@ -12,8 +12,6 @@ from aiohttp import HttpVersion11, web
 from aiohttp.http import HttpProcessingError, RawRequestMessage
 from multidict import CIMultiDict
 
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import REASONS
 from esker.node.runtime.memory import SMALL_BYTES
 from esker.node.server.connections import LINGER_SECONDS
 from esker.node.server.http import websocket
@@ -21,6 +19,8 @@ from esker.node.server.http.connection import HttpConnection, PageRequest
 from esker.node.server.http.request import BodyTooLarge, Request
 from esker.node.server.site import Site
 from esker.node.web.response import Response, text
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import REASONS
 
 READ_BUFFER_BYTES = 1 << 16
 """aiohttp stops reading when an unread body reaches twice this size, or when 32 requests are

@@ -7,9 +7,6 @@ import logging
 from math import inf
 from urllib.parse import unquote
 
-from esker.node.http2.frames import DEFAULT_WINDOW, FRAME_BYTES
-from esker.node.http2.headers import Fields
-from esker.node.http2.sender import NO_TRAILERS
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.memory import Hold
 from esker.node.server.connections import (
@@ -23,6 +20,9 @@ from esker.node.server.grpc.request import literal
 from esker.node.server.grpc.stream import BACKLOG_BYTES
 from esker.node.server.http.request import BodyTooLarge, Request
 from esker.node.server.site import Site
+from esker.protocol.http2.frames import DEFAULT_WINDOW, FRAME_BYTES
+from esker.protocol.http2.headers import Fields
+from esker.protocol.http2.sender import NO_TRAILERS
 
 log = logging.getLogger("esker.http")
 

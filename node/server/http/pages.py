@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import parse_qs
 
-from esker.node.api.status import UNAVAILABLE
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION, VERSION
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.server.health import Health
 from esker.node.server.http.request import Request
 from esker.node.web import console
 from esker.node.web.response import NOT_FOUND, ONLY_GET, Response, json, text
+from esker.protocol.status import UNAVAILABLE
 
 _METRICS = {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
-from esker.node.api.status import ErrorStatus
 from esker.node.server.calls import Calls
 from esker.node.server.http.request import Channel
 from esker.node.server.routes import Route
 from esker.node.server.streams import Stream
+from esker.protocol.status import ErrorStatus
 
 OUTBOX_BYTES_MAX = 1 << 18
 """The session is paused when this much is waiting for the handler."""

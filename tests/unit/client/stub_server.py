@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from esker.node.api import messages as m
-from esker.node.api.rpcs import RPCS
-from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import reader
+from esker.protocol import messages as m
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.rpcs import RPCS
 
 TOKENS = ("first", "second", "third")
 HANG = object()

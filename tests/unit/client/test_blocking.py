@@ -11,7 +11,7 @@ import pytest
 
 from esker import client
 from esker.client import connect_blocking, rpcs
-from esker.node.api.messages import WatchResponse
+from esker.protocol.messages import WatchResponse
 from tests.unit.client.stub_server import HANG, StubServer
 
 # `interrupt_main` marks a signal as pending and wakes nobody, as a signal does that arrives just

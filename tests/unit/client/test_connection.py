@@ -15,7 +15,7 @@ from hpack import Encoder
 
 from esker import client
 from esker.client import Settings, connect
-from esker.node.http2.frames import ErrorCode, go_away
+from esker.protocol.http2.frames import ErrorCode, go_away
 
 
 @asynccontextmanager

@@ -17,9 +17,9 @@ from esker import client
 from esker.client import Client, connect, op, rpcs
 from esker.client import messages as m
 from esker.client.errors import error_of
-from esker.node.api import errors as member_errors
-from esker.node.api.status import STATUSES
-from esker.node.http2.client import STREAM_WINDOW
+from esker.protocol import errors as member_errors
+from esker.protocol.http2.client import STREAM_WINDOW
+from esker.protocol.status import STATUSES
 from tests.unit.client.stub_server import HANG, TOKENS, Abort, StubServer
 from tests.unit.waiting import until
 
@@ -257,17 +257,8 @@ async def test_mistakes_are_caught_before_sending(kv: Client, server: StubServer
 def test_importing_the_client_does_not_import_the_server() -> None:
     code = "import sys, esker; esker.connect(); print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    allowed = ("esker.client", "esker.node.api", "esker.node.codec", "esker.node.http2")
-    rest = {name for name in loaded if name.startswith("esker.") and not name.startswith(allowed)}
-    assert rest == {
-        "esker.distributions",
-        "esker.mvcc",
-        "esker.mvcc.errors",
-        "esker.mvcc.kv",
-        "esker.node",
-        "esker.node.net",
-        "esker.node.net.tls_trust",
-    }
+    packages = {name.split(".")[1] for name in loaded if name.startswith("esker.")}
+    assert packages == {"client", "distributions", "protocol"}
     assert not {"aiohttp", "lmdb", "click", "cryptography", "dns", "h2"} & set(loaded)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from esker.client import Client, PermissionDenied, rpcs
-from esker.node.api.messages import LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchResponse
+from esker.protocol.messages import LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
 from tests.unit.waiting import until
 

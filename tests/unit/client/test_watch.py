@@ -20,7 +20,7 @@ from esker.client import (
     Watch,
     connect,
 )
-from esker.node.api.messages import EmptyMessage, WatchRequest, WatchResponse
+from esker.protocol.messages import EmptyMessage, WatchRequest, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
 from tests.unit.client.test_retry import NO_LEADER
 from tests.unit.waiting import until

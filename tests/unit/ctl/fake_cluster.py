@@ -16,10 +16,10 @@ import pytest
 
 from esker.client import Client, rpcs
 from esker.client.codec import decode
-from esker.node.api import messages
-from esker.node.api.fields import Field, FieldKind, fields_of
-from esker.node.codec.descriptors import protobuf_class
 from esker.node.codec.json_codec import JsonCodec
+from esker.protocol import messages
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.fields import Field, FieldKind, fields_of
 
 Respond = Callable[[str, Mapping[str, Any], str], Mapping[str, Any]]
 """Takes a path such as `kv/put`, the request and the endpoint. Returns the response, or raises."""

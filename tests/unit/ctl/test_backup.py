@@ -37,9 +37,9 @@ from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.cli import run
 from esker.mvcc.revision import row_key
-from esker.node.codec.protobuf import writer
 from esker.node.codec.protobuf_reader import reader
 from esker.node.files.etcd_files.rows import EtcdKeyValue, EtcdLease
+from esker.protocol.codec.protobuf import writer
 from esker.reporter import SILENT
 from tests.cluster.backups import keys_in
 from tests.unit.mvcc.backends import quick_folder

@@ -39,7 +39,7 @@ from esker.client import (
     UnsupportedForLearner,
 )
 from esker.client.codec import decode
-from esker.node.api.messages import ResponseHeader
+from esker.protocol.messages import ResponseHeader
 from tests.unit.ctl.test_backup import Backup, flip_a_bit
 
 LEARNER, DOWN, PROXY = UnsupportedForLearner("learner"), Unavailable("down"), Unimplemented("404")

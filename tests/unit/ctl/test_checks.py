@@ -13,8 +13,8 @@ from esker.advice import FULL_SOON_SECONDS
 from esker.doctor import checks
 from esker.doctor.checks import Check, Problem, Severity
 from esker.doctor.facts import MemberFacts, PrefixLimit, headroom
-from esker.node.api.status import connection_limit
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS
+from esker.protocol.status import connection_limit
 
 ROOT = Path(__file__).parents[3]
 GIB, DAY = 1 << 30, 86_400

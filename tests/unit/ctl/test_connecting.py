@@ -13,7 +13,7 @@ import pytest
 from esker.client import Event, EventType, KeyValue, Settings
 from esker.ctl.cli import run
 from esker.ctl.load import Measured, Plan, put_all
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     Member,
     MemberListResponse,
     PutRequest,

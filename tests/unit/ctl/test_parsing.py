@@ -16,7 +16,7 @@ from esker.ctl.commands.kv import parse_request, txn
 from esker.ctl.options import Failure
 from esker.ctl.parsing import command_first
 from esker.ctl.txn_syntax import parse_compare, unquote
-from esker.node.api.messages import (
+from esker.protocol.messages import (
     CompareResult,
     CompareTarget,
     DeleteRangeRequest,

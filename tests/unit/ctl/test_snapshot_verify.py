@@ -12,9 +12,9 @@ import pytest
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.cli import run
 from esker.mvcc.revision import row_key
-from esker.node.codec.protobuf import writer
 from esker.node.files.etcd_files.rows import EtcdKeyValue
 from esker.node.files.verification import salvageable_database, verify_backup
+from esker.protocol.codec.protobuf import writer
 from esker.raft.wal.disk import OsDisk
 from tests import baseline, etcd_snapshots
 from tests.unit.mvcc.backends import quick_folder

@@ -23,8 +23,8 @@ from esker.ctl.ui.cluster import ClusterSource
 from esker.ctl.ui.page import page_of
 from esker.ctl.ui.server import serving
 from esker.ctl.ui.snapshot import SnapshotSource
-from esker.node.api.messages import MemberRequest
 from esker.node.files.etcd_files.convert import to_esker
+from esker.protocol.messages import MemberRequest
 from tests.etcd_snapshots import unpack
 from tests.unit.ctl.fake_cluster import respond_with
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from esker.mvcc.backend import Backend
-from esker.mvcc.kv import Event
 from esker.mvcc.revision import first_row_key
 from esker.mvcc.store import Store
+from esker.protocol.kv import Event
 
 
 def events_between(store: Store, start_rev: int, end_rev: int) -> list[Event]:

@@ -7,7 +7,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.record import (
     decode_head,
     decode_put,
@@ -21,8 +20,9 @@ from esker.mvcc.revision import (
     row_key,
     tombstone_key,
 )
-from esker.node.codec.protobuf import writer
 from esker.node.files.etcd_files.rows import EtcdKeyValue
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.kv import KeyValue
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 

@@ -16,7 +16,7 @@ from esker.mvcc.record import encode_tombstone
 from esker.mvcc.restore import IndexRestore
 from esker.mvcc.revision import tombstone_key
 from esker.mvcc.tombstones import Tombstones
-from esker.node.api.messages import DeleteRangeRequest
+from esker.protocol.messages import DeleteRangeRequest
 from tests.unit.node.apply_fixture import Machine
 
 KEYS = [b"key/%d" % number * (1 + number % 9) for number in range(300)]

@@ -6,12 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, CorruptionError
-from esker.mvcc.kv import KeyValue, RangeOptions, RangeResult, SortOrder, SortTarget
+from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.revision import row_key
 from esker.mvcc.state import FIRST_ROWS
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, Work
 from esker.mvcc.store import Store
 from esker.mvcc.txn import Deleted
+from esker.protocol.kv import KeyValue, SortOrder, SortTarget
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import delete, put
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from esker.mvcc.kv import Event, WatchMessage, WatchOptions
+from esker.mvcc.kv import WatchMessage, WatchOptions
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
+from esker.protocol.kv import Event
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import delete, put
 

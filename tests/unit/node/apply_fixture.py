@@ -6,20 +6,20 @@ from collections.abc import Callable
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import MvccError
-from esker.node.api.errors import ApplyError
-from esker.node.api.messages import (
-    DeleteRangeRequest,
-    PutRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import Members
 from esker.node.apply.requests import Caller, Request, encode
+from esker.protocol.errors import ApplyError
+from esker.protocol.messages import (
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import restored
 

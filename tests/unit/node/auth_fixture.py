@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.apply.requests import Identity, Request
+from esker.protocol import messages as m
 from tests.unit.node.apply_fixture import Machine
 
 READ, WRITE, READWRITE = m.PermissionType

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from esker.node.api.rpcs import Access, Kind, Rpc
-from esker.node.api.status import MalformedMessage
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Method, Sink
+from esker.protocol.rpcs import Access, Kind, Rpc
+from esker.protocol.status import MalformedMessage
 
 
 class Echo:

@@ -17,9 +17,7 @@ from types import SimpleNamespace
 from typing import Any, BinaryIO, Self, TypeVar
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.errors import MemberNotFound, NotLeader
 from esker.node.api.log_messages import AuthTokenRequest
-from esker.node.api.messages import Member
 from esker.node.apply.requests import CLUSTER, Identity, Request
 from esker.node.auth.tokens import digest_of, new_token_secret
 from esker.node.config.settings import NodeConfig
@@ -34,6 +32,8 @@ from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.storage.compactor import Compactor
+from esker.protocol.errors import MemberNotFound, NotLeader
+from esker.protocol.messages import Member
 from esker.raft.core.types import Role, SoftState
 from esker.raft.driver.state_machine import CommittedEntry
 from tests.unit.node.apply_fixture import Machine

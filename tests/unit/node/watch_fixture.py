@@ -9,13 +9,13 @@ from typing import Any
 
 from esker.mvcc.kv import Notice, WatchMessage
 from esker.mvcc.watch.watcher import Limits
-from esker.node.api.errors import PermissionDenied, UserEmpty
 from esker.node.apply.requests import Identity
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.kv.watches import Watches
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
+from esker.protocol.errors import PermissionDenied, UserEmpty
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import delete, put, restored
 from tests.unit.node.server.connection_fixture import FakeLoop

@@ -12,10 +12,10 @@ import pytest
 
 from esker.mvcc.kv import WatchOptions
 from esker.node.activity import call_log
-from esker.node.api import messages as m
 from esker.node.runtime.callbacks import wait_until_true
 from esker.node.runtime.memory import Account
 from esker.node.traffic.counting import Traffic
+from esker.protocol import messages as m
 from tests.cluster.client import b64
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.waiting import eventually

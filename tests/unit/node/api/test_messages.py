@@ -5,10 +5,10 @@ from __future__ import annotations
 import inspect
 from enum import IntEnum
 
-from esker.mvcc.kv import Event, KeyValue
-from esker.node.api import console_messages, messages, quota_messages
-from esker.node.api.fields import Field, FieldKind, fields_of, wire_size
-from esker.node.api.messages import PutRequest, RequestOp, TxnRequest
+from esker.protocol import console_messages, messages, quota_messages
+from esker.protocol.fields import Field, FieldKind, fields_of, wire_size
+from esker.protocol.kv import Event, KeyValue
+from esker.protocol.messages import PutRequest, RequestOp, TxnRequest
 from tests.unit.node.lone_member import LoneMember
 
 # Each line is a message and its fields: "name number type". `[]` marks a list, and `?` a member of

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from esker.mvcc.errors import Compacted
-from esker.node.api import errors as apply_errors
-from esker.node.api import status as errors
 from esker.node.api.error_page import ADVICE, page
-from esker.node.api.status import STATUSES, ErrorStatus, opaque_status, status_of
+from esker.protocol import errors as apply_errors
+from esker.protocol import status as errors
+from esker.protocol.status import STATUSES, ErrorStatus, opaque_status, status_of
 
 PREFIX_FULL = apply_errors.PrefixQuotaExceeded(b"/a/", "keys", 10, 9)
 

@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from esker.mvcc.errors import CorruptionError, FutureRevision
-from esker.node.api import errors
-from esker.node.api import messages as m
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.apply.members import ChangeKind, MemberChange, first_members
 from esker.node.apply.requests import Request, decode, encode
+from esker.protocol import errors
+from esker.protocol import messages as m
 from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.types import ConfState
 from tests.unit.node.apply_fixture import Machine, error_type, put_op, txn_op

@@ -7,12 +7,12 @@ from unittest.mock import Mock
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
-from esker.node.api import errors
-from esker.node.api import messages as m
 from esker.node.api.log_messages import AuthTokenRequest, UserAddRequest, UserChangePasswordRequest
 from esker.node.apply import auth_store
 from esker.node.apply.auth_store import EVERYTHING
 from esker.node.apply.requests import CLUSTER, Request
+from esker.protocol import errors
+from esker.protocol import messages as m
 from tests.memory_backend import MemoryBackend
 from tests.unit.node.apply_fixture import Machine, error_type
 from tests.unit.node.auth_fixture import (

@@ -9,15 +9,15 @@ from bisect import bisect_left
 import pytest
 
 from esker.mvcc.steps import LongWork, finish, keys_in_slice
-from esker.node.api import errors
 from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest, LeaseExpireRequest
-from esker.node.api.messages import (
-    LeaseGrantRequest,
-    RevisionResponse,
-)
 from esker.node.apply.lease_expiry import SECOND, LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
 from esker.node.apply.requests import Request
+from esker.protocol import errors
+from esker.protocol.messages import (
+    LeaseGrantRequest,
+    RevisionResponse,
+)
 from tests.unit.node.apply_fixture import Machine, error_type
 
 INTERVAL = 300 * SECOND

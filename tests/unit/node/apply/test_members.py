@@ -4,16 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.api import errors
-from esker.node.api.errors import (
-    DowngradeInProgress,
-    DowngradeVersionFormat,
-    DowngradeVersionInvalid,
-    InvalidArgument,
-    NoDowngrade,
-)
 from esker.node.api.log_messages import MemberAttributesRequest
-from esker.node.api.messages import DowngradeAction, DowngradeRequest, Member, MemberUpdateRequest
 from esker.node.apply.downgrade import Downgrade
 from esker.node.apply.members import (
     ChangeKind,
@@ -26,6 +17,15 @@ from esker.node.apply.members import (
 from esker.node.apply.responses import MembersResponse
 from esker.node.replication.validate import check
 from esker.node.services.maintenance import downgrade_target
+from esker.protocol import errors
+from esker.protocol.errors import (
+    DowngradeInProgress,
+    DowngradeVersionFormat,
+    DowngradeVersionInvalid,
+    InvalidArgument,
+    NoDowngrade,
+)
+from esker.protocol.messages import DowngradeAction, DowngradeRequest, Member, MemberUpdateRequest
 from tests.memory_backend import MemoryBackend
 
 ADD, REMOVE, PROMOTE = ChangeKind

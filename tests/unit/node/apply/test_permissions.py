@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from esker.node.api import errors
-from esker.node.api import messages as m
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.permissions import PermissionSet, permits
 from esker.node.apply.requests import KINDS, Request
+from esker.protocol import errors
+from esker.protocol import messages as m
 from tests.unit.node.apply_fixture import Machine, delete_op, error_type, put_op, range_op, txn_op
 from tests.unit.node.auth_fixture import (
     READ,

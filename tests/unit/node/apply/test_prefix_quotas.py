@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.api.errors import InvalidArgument, PrefixQuotaExceeded
-from esker.node.api.messages import (
+from esker.node.apply import prefix_quotas
+from esker.node.replication.validate import check
+from esker.protocol.errors import InvalidArgument, PrefixQuotaExceeded
+from esker.protocol.messages import (
     DeleteRangeRequest,
     QuotaAction,
     QuotaRequest,
@@ -13,9 +15,7 @@ from esker.node.api.messages import (
     TxnRequest,
     TxnResponse,
 )
-from esker.node.api.quota_messages import PrefixQuotaRequest
-from esker.node.apply import prefix_quotas
-from esker.node.replication.validate import check
+from esker.protocol.quota_messages import PrefixQuotaRequest
 from tests.unit.node.apply_fixture import Machine, error_type, put_op
 
 MIB, GIB = 1 << 20, 1 << 30

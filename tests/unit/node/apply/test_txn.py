@@ -7,8 +7,8 @@ import pytest
 from esker.mvcc.errors import Compacted
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import PAIR_BYTES, finish
-from esker.node.api import messages as m
 from esker.node.apply.txn import is_read_only, is_serializable, read_txn_steps
+from esker.protocol import messages as m
 from tests.unit.node.apply_fixture import Machine, delete_op, put_op, range_op, txn_op
 
 EQUAL, GREATER, LESS, NOT_EQUAL = m.CompareResult

@@ -12,14 +12,14 @@ from typing import Any
 import bcrypt
 import pytest
 
-from esker.node.api import errors
-from esker.node.api import messages as m
-from esker.node.api.errors import InvalidArgument
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.auth import passwords
 from esker.node.auth.passwords import Passwords
 from esker.node.server.sniffer import Sniffer
+from esker.protocol import errors
+from esker.protocol import messages as m
+from esker.protocol.errors import InvalidArgument
 from tests.unit.node.lone_member import LoneMember
 
 ROOT_PASSWORD, ALICE_PASSWORD = "r00t-secret", "alice-secret"

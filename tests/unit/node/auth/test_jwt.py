@@ -21,10 +21,10 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from esker.node.api.errors import AuthOldRevision, InvalidAuthToken, VerifyOnly
 from esker.node.apply.requests import Identity
 from esker.node.auth.jwt import TOKEN_BYTES_MAX, SignedTokens
 from esker.node.config.jwt_option import METHODS, read_signing
+from esker.protocol.errors import AuthOldRevision, InvalidAuthToken, VerifyOnly
 
 NOW = 1_000_000_000.0
 REVISION = 7

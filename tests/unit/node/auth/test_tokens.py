@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
-from esker.node.api.errors import InvalidAuthToken
 from esker.node.api.log_messages import AuthTokenRequest, UserChangePasswordRequest
 from esker.node.apply.requests import Identity
 from esker.node.apply.responses import AuthTokenResponse
 from esker.node.auth.tokens import SimpleTokens, digest_of, new_token_secret
+from esker.protocol.errors import InvalidAuthToken
 from tests.unit.node.apply_fixture import Machine
 from tests.unit.node.auth_fixture import HASH, add_user, done, switch_on
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from esker.mvcc.kv import KeyValue
 from esker.mvcc.steps import SLICE_BYTES, keys_in_slice
-from esker.node.api import messages as m
-from esker.node.api.status import MalformedMessage
 from esker.node.codec.json_codec import JsonCodec, decoder
 from esker.node.codec.long_responses import ITEMS_IN_SLICE
+from esker.protocol import messages as m
+from esker.protocol.kv import KeyValue
+from esker.protocol.status import MalformedMessage
 
 ACCEPTED: list[tuple[str, Any]] = [
     ("", m.RangeRequest()),

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from esker.node.api.messages import Compare, PutRequest, TxnRequest, WatchRequest
-from esker.node.api.status import MalformedMessage
 from esker.node.codec.json_codec import decoder
 from esker.node.codec.json_text import VALUES_MAX, split_messages
+from esker.protocol.messages import Compare, PutRequest, TxnRequest, WatchRequest
+from esker.protocol.status import MalformedMessage
 
 READ = {"request_range": {"key": "YQ=="}}
 

@@ -9,15 +9,16 @@ from typing import Any
 
 import pytest
 
-from esker.mvcc.kv import Event, EventType, KeyValue, Notice, WatchMessage
+from esker.mvcc.kv import Notice, WatchMessage
 from esker.mvcc.steps import finish
-from esker.node.api import messages as m
-from esker.node.api.fields import Field
-from esker.node.api.messages import PutRequest
-from esker.node.codec.dicts import DictConverters
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.long_responses import ITEMS_IN_SLICE
 from esker.node.codec.protobuf_codec import ProtobufCodec
+from esker.protocol import messages as m
+from esker.protocol.codec.dicts import DictConverters
+from esker.protocol.fields import Field
+from esker.protocol.kv import Event, EventType, KeyValue
+from esker.protocol.messages import PutRequest
 
 CODEC = ProtobufCodec(17, 5, lambda: 3)
 

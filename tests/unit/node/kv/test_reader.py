@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from esker.mvcc.errors import BackendFailed, Compacted
-from esker.node.api.messages import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from esker.node.runtime.callbacks import Cancel
+from esker.protocol.messages import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from tests.unit.mvcc.stores import put
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.waiting import turns

@@ -7,9 +7,7 @@ from typing import Any
 
 import pytest
 
-from esker.node.api import errors
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.node.lease.renewal import (
     BATCH_MAX,
     Renewal,
@@ -19,6 +17,8 @@ from esker.node.lease.renewal import (
     TimeToLiveRequest,
 )
 from esker.node.net.peer_rpc import PeerMethod
+from esker.protocol import errors
+from esker.protocol.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 from tests.unit.node.lease_fixture import OTHER, OWN, FakeServer
 from tests.unit.waiting import turns

@@ -10,7 +10,6 @@ import pytest
 
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.hash_kv import HashKV
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.node.maintenance.corruption_check import (
     CorruptionCheck,
     CorruptMember,
@@ -19,6 +18,7 @@ from esker.node.maintenance.corruption_check import (
     differing,
 )
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
+from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 OWN, B, C = 1, 2, 3

@@ -14,12 +14,12 @@ import pytest
 
 from esker.mvcc.backend import META
 from esker.mvcc.store import Store
-from esker.node.api.errors import CopyFailed
-from esker.node.api.status import UNKNOWN, ErrorStatus, status_of
 from esker.node.apply.schema import CLUSTER, ORIGIN, VERSIONS
 from esker.node.maintenance.operations import MaintenanceOperations
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import Compactor
+from esker.protocol.errors import CopyFailed
+from esker.protocol.status import UNKNOWN, ErrorStatus, status_of
 from tests.unit.mvcc.backends import on_loop
 from tests.unit.mvcc.stores import put
 

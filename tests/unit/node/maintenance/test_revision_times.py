@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from esker.node.api import errors
 from esker.node.api.timeline import DAY, HOUR, Timeline, thin
 from esker.node.maintenance import revision_times
 from esker.node.maintenance.revision_times import RevisionTimes, SampleFile
 from esker.node.runtime.callbacks import Done
+from esker.protocol import errors
 
 
 class Member:

@@ -16,9 +16,9 @@ import pytest
 from esker.bbolt.reader import BboltFile
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.store import Store
-from esker.node.api.errors import CopyFailed, TooManyRequests
 from esker.node.maintenance import snapshots
 from esker.node.maintenance.snapshots import SNAPSHOTS_MAX, Snapshots
+from esker.protocol.errors import CopyFailed, TooManyRequests
 from tests.cluster.processes import children, unnamed_files
 from tests.unit.mvcc.backends import on_loop
 from tests.unit.mvcc.stores import put

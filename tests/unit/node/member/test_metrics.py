@@ -10,11 +10,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.node.api.log_messages import LeaseExpireRequest
-from esker.node.api.messages import LeaseRevokeRequest, Member
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.member.history import RINGS, STEP_SECONDS, History, Reading
 from esker.node.member.metrics import render
 from esker.node.server.counters import VERSION_LENGTH_MAX, VERSIONS_MAX
+from esker.protocol.messages import LeaseRevokeRequest, Member
 from esker.raft.net.transport import PeerCounters
 from tests.unit.node.lone_member import MEMBER, LoneMember
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from esker.node.api.errors import CopyFailed, MemberNotFound, MemberUnreachable
-from esker.node.api.messages import EmptyMessage, MemberRequest
 from esker.node.membership.forward import MemberForwarder
 from esker.node.net.peer_rpc import PeerMethod, PeerRpc
+from esker.protocol.errors import CopyFailed, MemberNotFound, MemberUnreachable
+from esker.protocol.messages import EmptyMessage, MemberRequest
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 
 

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 
 from esker.node.api.log_messages import MemberAttributesRequest
-from esker.node.api.messages import Member, MemberUpdateRequest
 from esker.node.apply.lineage import Lineage, Summary
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.files.bootstrap import MemberIdentity
 from esker.node.identity.facts import Description, read_description
 from esker.node.membership.peers import Peers
+from esker.protocol.messages import Member, MemberUpdateRequest
 from esker.raft.core.errors import Diverged
 from tests.memory_backend import MemoryBackend
 

@@ -10,20 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from esker.node.api import errors
-from esker.node.api.errors import (
-    LearnerNotReady,
-    MemberNotFound,
-    MemberUrlsInvalid,
-    NotEnoughStarted,
-    NotLearner,
-    PeerUrlExists,
-    RequestTimedOut,
-    Stopped,
-    TooManyLearners,
-    Unhealthy,
-)
-from esker.node.api.messages import Member
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.lessor import Lessor
 from esker.node.apply.members import ChangeKind, decode_change
@@ -43,6 +29,20 @@ from esker.node.membership.reconfigure import (
 )
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.runtime.callbacks import Done
+from esker.protocol import errors
+from esker.protocol.errors import (
+    LearnerNotReady,
+    MemberNotFound,
+    MemberUrlsInvalid,
+    NotEnoughStarted,
+    NotLearner,
+    PeerUrlExists,
+    RequestTimedOut,
+    Stopped,
+    TooManyLearners,
+    Unhealthy,
+)
+from esker.protocol.messages import Member
 from esker.raft.net.transport import PeerUnavailable
 from tests.memory_backend import MemoryBackend
 

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api import messages as m
-from esker.node.api.errors import (
-    NoSpace,
-    PermissionDenied,
-    TooManyOps,
-    TooManyRequests,
-)
 from esker.node.apply.requests import Identity
 from esker.node.replication import admission
 from esker.node.replication.admission import Admission, Pacing, check_reach
 from esker.node.replication.quota import Quota
 from esker.node.replication.window import WriteWindow
 from esker.node.runtime.callbacks import Cancel
+from esker.protocol import messages as m
+from esker.protocol.errors import (
+    NoSpace,
+    PermissionDenied,
+    TooManyOps,
+    TooManyRequests,
+)
 from tests.unit.node.apply_fixture import Machine, range_op
 
 EVERYTHING = b"\0", b"\0"

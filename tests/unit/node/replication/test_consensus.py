@@ -9,12 +9,12 @@ from unittest.mock import patch
 import pytest
 
 from esker.mvcc.steps import keys_in_slice
-from esker.node.api import messages as m
-from esker.node.api.errors import LeaderFailed, NoLeader, RequestTimedOut, TooManyRequests
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.apply.members import ChangeKind, MemberChange
 from esker.node.apply.requests import Identity, encode
 from esker.node.replication.proposals import Proposals
+from esker.protocol import messages as m
+from esker.protocol.errors import LeaderFailed, NoLeader, RequestTimedOut, TooManyRequests
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import ConfState
 from esker.raft.driver.state_machine import CommittedEntry

@@ -6,8 +6,6 @@ from contextlib import suppress
 
 import pytest
 
-from esker.node.api import errors
-from esker.node.api import messages as m
 from esker.node.api.log_messages import (
     UserAddRequest,
     UserChangePasswordRequest,
@@ -15,6 +13,8 @@ from esker.node.api.log_messages import (
 from esker.node.apply.requests import Request
 from esker.node.replication.validate import TXN_DEPTH_MAX, check
 from esker.node.replication.validate_txn import check_txn
+from esker.protocol import errors
+from esker.protocol import messages as m
 from tests.unit.node.apply_fixture import delete_op, put_op, range_op, txn_op
 
 LONG = "n" * 256

@@ -8,17 +8,17 @@ from typing import Any, NamedTuple
 import hpack
 from google.protobuf.json_format import MessageToDict
 
-from esker.node.api import messages as m
-from esker.node.codec import protobuf
-from esker.node.http2.frames import (
+from esker.node.server.grpc.request import literal
+from esker.node.server.sniffer import Sniffer
+from esker.protocol import messages as m
+from esker.protocol.codec import protobuf
+from esker.protocol.http2.frames import (
     PREFACE,
     ErrorCode,
     Kind,
     Setting,
     frame,
 )
-from esker.node.server.grpc.request import literal
-from esker.node.server.sniffer import Sniffer
 from tests.grpc_client import split_frames
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import LoneMember
@@ -68,7 +68,7 @@ def begin(stream: int, path: str, flags: int = 0, **more: str | bytes) -> bytes:
 
 
 def prefixed(message: Any) -> bytes:
-    """Return a message of `node.api.messages`, or bytes, as gRPC sends it."""
+    """Return a message of `protocol.messages`, or bytes, as gRPC sends it."""
     body = message if isinstance(message, bytes) else protobuf.writer(type(message))(message)
     return b"\0" + len(body).to_bytes(4) + body
 

@@ -6,7 +6,7 @@ import asyncio
 import json
 from typing import Any
 
-from esker.node.api.messages import PutRequest
+from esker.protocol.messages import PutRequest
 from tests.unit.node.lone_member import TERM, LoneMember
 
 

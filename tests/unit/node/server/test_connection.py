@@ -14,8 +14,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from esker.node.api.status import CANCELED, OK
 from esker.node.server.connections import READ_TIMEOUT_SECONDS, WRITE_TIMEOUT_SECONDS
+from esker.protocol.status import CANCELED, OK
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, get, post, put
 from tests.unit.node.server.grpc_wire import PUT, PUT_PATH, Wire, call

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 import pytest
 from aiohttp import StreamReader
 
-from esker.node.api import messages as m
-from esker.node.http2.frames import Kind, frame
 from esker.node.server.sniffer import Sniffer
+from esker.protocol import messages as m
+from esker.protocol.http2.frames import Kind, frame
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
 from tests.unit.node.server.grpc_wire import (

@@ -9,8 +9,8 @@ import grpc
 import pytest
 from grpc.aio import Channel
 
-from esker.node.api import messages as m
 from esker.node.api.log_messages import UserAddRequest
+from esker.protocol import messages as m
 from tests.protobuf_messages import google
 from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH
 from tests.unit.node.lone_member import LoneMember

@@ -10,9 +10,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.api.status import CANCELED, OK
-from esker.node.http2.frames import PREFACE, Kind, frame
+from esker.protocol import messages as m
+from esker.protocol.http2.frames import PREFACE, Kind, frame
+from esker.protocol.status import CANCELED, OK
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     CLOSED_WINDOWS,

@@ -8,9 +8,9 @@ import gzip
 import hpack
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.http2.frames import PREFACE, Kind, frame
-from esker.node.http2.headers import HeaderParser, MalformedRequest
+from esker.protocol import messages as m
+from esker.protocol.http2.frames import PREFACE, Kind, frame
+from esker.protocol.http2.headers import HeaderParser, MalformedRequest
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     ACK,

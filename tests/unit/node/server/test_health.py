@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from esker.node.api.errors import LeaderChanged, RequestTimedOut
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, Member
 from esker.node.server.health import Health
+from esker.protocol.errors import LeaderChanged, RequestTimedOut
+from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType, Member
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import until
 

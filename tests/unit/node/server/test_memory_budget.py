@@ -12,14 +12,14 @@ import pytest
 
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watcher import ResponseQueue
-from esker.node.api import messages as m
-from esker.node.api.messages import CompactionRequest, PutRequest
-from esker.node.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
 from esker.node.server.grpc.call import GrpcCall
 from esker.node.server.grpc.connection import GrpcConnection
 from esker.node.server.streams import Stream
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.watch import WatchSession
+from esker.protocol import messages as m
+from esker.protocol.http2.frames import FRAME_BYTES, PREFACE, Kind, frame
+from esker.protocol.messages import CompactionRequest, PutRequest
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, post

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from esker.node.api.messages import LeaseGrantRequest
+from esker.protocol.messages import LeaseGrantRequest
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.services.test_access_matrix import TABLE, Row
 

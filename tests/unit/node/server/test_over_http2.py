@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.http2.frames import Kind, frame
+from esker.protocol import messages as m
+from esker.protocol.http2.frames import Kind, frame
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     END_STREAM,

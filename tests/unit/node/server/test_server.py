@@ -18,16 +18,16 @@ import pytest
 import uvloop
 from h2.connection import H2Connection
 
-from esker.node.api.errors import NoLeader, UnsupportedForLearner
-from esker.node.api.messages import CompactionRequest, EmptyMessage, Member, PutRequest
-from esker.node.api.rpcs import Kind
-from esker.node.api.status import connection_limit
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, client_listener
 from esker.node.net.tls_listener import PENDING_SPARE
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.server.refusals import REFUSALS_MAX
 from esker.node.services.methods import ANONYMOUS
+from esker.protocol.errors import NoLeader, UnsupportedForLearner
+from esker.protocol.messages import CompactionRequest, EmptyMessage, Member, PutRequest
+from esker.protocol.rpcs import Kind
+from esker.protocol.status import connection_limit
 from tests.cluster.certificates import Authority
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import MEMBER, LoneMember

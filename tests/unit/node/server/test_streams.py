@@ -13,10 +13,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from esker.node.api.errors import NoLeader
-from esker.node.api.messages import PutRequest
-from esker.node.api.status import CANCELED, OK, UNAVAILABLE
 from esker.node.services.methods import Credentials
+from esker.protocol.errors import NoLeader
+from esker.protocol.messages import PutRequest
+from esker.protocol.status import CANCELED, OK, UNAVAILABLE
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.duplex_fixture import EchoMethod
 from tests.unit.node.lone_member import LoneMember

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.api import rpcs
 from esker.node.api.log_messages import UserAddRequest
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.apply.schema import TABLES
+from esker.protocol import messages as m
+from esker.protocol import rpcs
 from tests.unit.node.auth_fixture import HASH, new_user
 from tests.unit.node.lone_member import LoneMember
 

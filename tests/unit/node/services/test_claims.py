@@ -9,8 +9,14 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.api.errors import (
+from esker.node.api.log_messages import UserAddRequest, UserChangePasswordRequest
+from esker.node.apply.requests import CLUSTER, Caller, Identity, Request
+from esker.node.services.claims import Claims
+from esker.node.services.election import ElectionService
+from esker.node.services.kv import Kv
+from esker.node.services.lock import LockService
+from esker.protocol import messages as m
+from esker.protocol.errors import (
     AuthOldRevision,
     ClaimFailed,
     KeyNotProvided,
@@ -18,12 +24,6 @@ from esker.node.api.errors import (
     StoppedWaiting,
     UserEmpty,
 )
-from esker.node.api.log_messages import UserAddRequest, UserChangePasswordRequest
-from esker.node.apply.requests import CLUSTER, Caller, Identity, Request
-from esker.node.services.claims import Claims
-from esker.node.services.election import ElectionService
-from esker.node.services.kv import Kv
-from esker.node.services.lock import LockService
 from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH, new_user
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.waiting import eventually, turns

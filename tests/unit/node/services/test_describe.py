@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from esker.node.api.console_messages import DescribeRequest
-from esker.node.api.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 from esker.node.services import describe
 from esker.node.services.describe import CALLS_MAX, VALUES_MAX, DescribeService
+from esker.protocol.console_messages import DescribeRequest
+from esker.protocol.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 
 REQUEST = DescribeRequest([b'{"password": "new"}', b'{"password": "old"}'])
 

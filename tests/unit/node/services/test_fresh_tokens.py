@@ -12,9 +12,9 @@ from unittest.mock import Mock
 import pytest
 
 from esker.node.api.log_messages import AuthTokenRequest
-from esker.node.api.messages import PutRequest
 from esker.node.apply.requests import CLUSTER
 from esker.node.auth.tokens import digest_of, new_token_secret
+from esker.protocol.messages import PutRequest
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.waiting import until

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.api.console_messages import JobRequest
-from esker.node.api.errors import TooManyRequests
-from esker.node.api.status import RequestFailed
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services import jobs
 from esker.node.services.jobs import JOBS_MAX, JobService
+from esker.protocol import messages as m
+from esker.protocol.console_messages import JobRequest
+from esker.protocol.errors import TooManyRequests
+from esker.protocol.status import RequestFailed
 from tests.unit.node.services.test_access_matrix import guarded
 
 

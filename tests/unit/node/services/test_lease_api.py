@@ -10,14 +10,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from esker.node.api import errors
-from esker.node.api import messages as m
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.lease.renewal import TimeToLiveReply
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import RequestTasks
+from esker.protocol import errors
+from esker.protocol import messages as m
 from tests.unit.node.auth_fixture import ENABLE_AUTH, READWRITE, new_user
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import until

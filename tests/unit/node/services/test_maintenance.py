@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api import messages as m
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.maintenance import ALARMS_MAX
 from esker.node.space.alarm import SpaceAlarm
+from esker.protocol import messages as m
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import turns, until
 

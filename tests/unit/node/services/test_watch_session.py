@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from esker.mvcc.watch.watcher import Limits
-from esker.node.api.messages import WatchRequest
 from esker.node.codec.json_codec import decoder
+from esker.protocol.messages import WatchRequest
 from tests.unit.node.raw_http import b64
 from tests.unit.node.watch_fixture import FakeSink, WatchBench
 

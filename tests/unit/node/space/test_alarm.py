@@ -8,10 +8,10 @@ from contextlib import suppress
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.errors import NoSpace, TooManyRequests
-from esker.node.api.messages import AlarmAction, AlarmRequest, AlarmType, PutRequest
 from esker.node.runtime.callbacks import wait_until_true
 from esker.node.space.alarm import SpaceAlarm
+from esker.protocol.errors import NoSpace, TooManyRequests
+from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType, PutRequest
 from tests.unit.node.lone_member import MEMBER, LoneMember
 
 QUOTA = 1_000_000

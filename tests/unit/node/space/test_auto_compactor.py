@@ -9,8 +9,6 @@ from typing import Any
 import pytest
 
 from esker.mvcc.errors import Compacted
-from esker.node.api.errors import NoLeader
-from esker.node.api.messages import CompactionRequest
 from esker.node.space.auto_compactor import (
     REVISION_CHECK_MS,
     AutoCompactor,
@@ -19,6 +17,8 @@ from esker.node.space.auto_compactor import (
     Policy,
     new_policy,
 )
+from esker.protocol.errors import NoLeader
+from esker.protocol.messages import CompactionRequest
 
 SECOND = 1_000
 MINUTE = 60 * SECOND

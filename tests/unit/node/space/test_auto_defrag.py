@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.errors import CopyFailed
-from esker.node.api.messages import PutRequest
 from esker.node.space.auto_defrag import FREE_BYTES_MIN, QUIET_CHECKS, QUIET_ENTRIES, AutoDefrag
+from esker.protocol.errors import CopyFailed
+from esker.protocol.messages import PutRequest
 from tests.unit.node.lone_member import LoneMember
 
 QUOTA = 100 << 20

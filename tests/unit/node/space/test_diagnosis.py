@@ -12,14 +12,14 @@ import pytest
 from google.protobuf import any_pb2, descriptor_pb2, descriptor_pool, message_factory
 
 from esker.mvcc.backend import BackendSize
-from esker.node.api.messages import (
+from esker.node.space import diagnosis as space_diagnosis
+from esker.node.space.diagnosis import SpaceDiagnosis, findings
+from esker.protocol.messages import (
     AlarmAction,
     AlarmRequest,
     AlarmType,
     PutRequest,
 )
-from esker.node.space import diagnosis as space_diagnosis
-from esker.node.space.diagnosis import SpaceDiagnosis, findings
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.waiting import turns

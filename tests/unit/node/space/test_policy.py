@@ -6,10 +6,10 @@ from bisect import bisect_left
 
 import pytest
 
-from esker.node.api.messages import CompactionRequest, DeleteRangeRequest
 from esker.node.config.settings import FLOOR_MS
 from esker.node.space.meter import Usage, superseded_bytes
 from esker.node.space.policy import CHECK_MS, SAMPLES_PER_QUOTA, BySpace
+from esker.protocol.messages import CompactionRequest, DeleteRangeRequest
 from tests.unit.node.apply_fixture import Machine
 
 MIB = 1 << 20

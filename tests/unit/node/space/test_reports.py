@@ -12,9 +12,9 @@ import pytest
 
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
-from esker.node.api.errors import AnalysisFailed, TooManyRequests
 from esker.node.space import reports as space_reports
 from esker.node.space.reports import WAITING_MAX, SpaceReports
+from esker.protocol.errors import AnalysisFailed, TooManyRequests
 from tests.unit.mvcc.backends import on_loop
 from tests.unit.mvcc.stores import put
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from esker.node.api import messages as m
-from esker.node.codec.protobuf import writer
 from esker.node.files.etcd_files.convert import ConversionError
 from esker.node.files.etcd_files.replay import replay
+from esker.protocol import messages as m
+from esker.protocol.codec.protobuf import writer
 from esker.raft.core.types import Entry, EntryType
 from tests.protobuf_messages import field
 from tests.unit.node.apply_fixture import Machine

@@ -1,7 +1,7 @@
 """Every message of etcd's v3 API, with etcd's class and field names.
 
 This is the only definition of each message's fields, types and protobuf numbers. Adding a field
-takes one line; `node.api.fields` explains the annotations. Write requests go into the Raft log as
+takes one line; `protocol.fields` explains the annotations. Write requests go into the Raft log as
 these same objects (`node.apply.requests`). Log-only messages are in `node.api.log_messages`.
 
 Where several etcd messages have identical fields, one class covers them all: `EmptyMessage`,
@@ -19,8 +19,8 @@ from typing import Annotated
 
 import msgspec
 
-from esker.mvcc.kv import Event, KeyValue, SortOrder, SortTarget
-from esker.node.api.fields import Header, Json, OneOf, Uint32, Uint64
+from esker.protocol.fields import Header, Json, OneOf, Uint32, Uint64
+from esker.protocol.kv import Event, KeyValue, SortOrder, SortTarget
 
 
 class ApiMessage(msgspec.Struct, omit_defaults=True):

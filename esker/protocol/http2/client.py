@@ -7,11 +7,11 @@ from typing import Final
 
 from hpack.hpack import encode_integer
 
-from esker.node.http2 import frames, headers
-from esker.node.http2.endpoint import Endpoint
-from esker.node.http2.events import Event, GoAway, Headers
-from esker.node.http2.frames import PREFACE, WINDOW_MAX, ErrorCode, Kind, Setting
-from esker.node.http2.sender import Http2Stream, Sender
+from esker.protocol.http2 import frames, headers
+from esker.protocol.http2.endpoint import Endpoint
+from esker.protocol.http2.events import Event, GoAway, Headers
+from esker.protocol.http2.frames import PREFACE, WINDOW_MAX, ErrorCode, Kind, Setting
+from esker.protocol.http2.sender import Http2Stream, Sender
 
 STREAM_WINDOW: Final = 4 << 20
 """How far a server may get ahead of the reader of one stream, in bytes."""

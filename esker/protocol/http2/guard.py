@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from esker.node.http2.frames import ConnectionFailed, ErrorCode
+from esker.protocol.http2.frames import ConnectionFailed, ErrorCode
 
 FRAMES_MAX: Final = 1000
 """CONTINUATION, PRIORITY, empty and unknown frames per second. Sending data resets the count."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from esker.node.api.messages import ApiMessage
-from esker.node.api.status import DOMAIN, ERROR_INFO, ErrorStatus
-from esker.node.codec.protobuf import writer
+from esker.protocol.codec.protobuf import writer
+from esker.protocol.messages import ApiMessage
+from esker.protocol.status import DOMAIN, ERROR_INFO, ErrorStatus
 
 
 class MapEntry(ApiMessage):

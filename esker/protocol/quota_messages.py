@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from esker.node.api.fields import Header
-from esker.node.api.messages import ApiMessage, QuotaAction, Response
+from esker.protocol.fields import Header
+from esker.protocol.messages import ApiMessage, QuotaAction, Response
 
 
 class PrefixQuotaRequest(ApiMessage, gc=False):

@@ -4,10 +4,18 @@ RequestError      nothing changed; the request itself must be fixed
 Retryable         nothing changed; retry later
 OutcomeUnknown    the request may still be applied
 
-`node/api/status.py` maps each error to its gRPC code and message.
+`esker/protocol/status.py` maps each error to its gRPC code and message.
 """
 
 from __future__ import annotations
+
+
+class Compacted(Exception):
+    """The revision is no longer kept. Nothing changed. The store raises a subclass."""
+
+
+class FutureRevision(Exception):
+    """The revision does not exist yet. Nothing changed. The store raises a subclass."""
 
 
 class ApplyError(Exception):

@@ -24,9 +24,9 @@ from typing import Final
 
 import hpack
 
-from esker.node.http2 import frames
-from esker.node.http2.events import Data, Event, Reset
-from esker.node.http2.frames import (
+from esker.protocol.http2 import frames
+from esker.protocol.http2.events import Data, Event, Reset
+from esker.protocol.http2.frames import (
     ACK,
     DATA,
     DEFAULT_WINDOW,
@@ -45,9 +45,9 @@ from esker.node.http2.frames import (
     Setting,
     frame,
 )
-from esker.node.http2.guard import Guard
-from esker.node.http2.headers import LIST_BYTES_MAX
-from esker.node.http2.sender import Http2Stream, Sender
+from esker.protocol.http2.guard import Guard
+from esker.protocol.http2.headers import LIST_BYTES_MAX
+from esker.protocol.http2.sender import Http2Stream, Sender
 
 CONNECTION_WINDOW: Final = 4 << 20
 """The receive window of the connection. It is replenished as data arrives, so it only has to cover

@@ -11,8 +11,8 @@ from functools import lru_cache
 from threading import RLock
 from typing import Any
 
-from esker.node.api.fields import Field, FieldKind, fields_of
-from esker.node.api.messages import ResponseHeader, TxnResponse
+from esker.protocol.fields import Field, FieldKind, fields_of
+from esker.protocol.messages import ResponseHeader, TxnResponse
 
 Convert = Callable[[Any], Any]
 

@@ -12,7 +12,7 @@ import hpack
 from hpack.huffman_table import decode_huffman
 from mypy_extensions import mypyc_attr
 
-from esker.node.http2.frames import ConnectionFailed, ErrorCode
+from esker.protocol.http2.frames import ConnectionFailed, ErrorCode
 
 # At debug level the library logs every header, including auth tokens.
 logging.getLogger("hpack").setLevel(logging.INFO)

@@ -1,4 +1,4 @@
-"""Encodes the message classes of `node.api.messages` as protobuf.
+"""Encodes the message classes of `protocol.messages` as protobuf.
 
 This module copies the fields, and the protobuf library (upb) serializes them.
 """
@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from esker.mvcc.kv import KeyValue
-from esker.node.api.fields import FieldKind
-from esker.node.codec.descriptors import protobuf_class
-from esker.node.codec.dicts import DictConverters
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.codec.dicts import DictConverters
+from esker.protocol.fields import FieldKind
+from esker.protocol.kv import KeyValue
 
 _encode_string = methodcaller("encode", "utf-8", "surrogateescape")
 """A name or password from a command line need not be valid UTF-8."""

@@ -12,8 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from esker.mvcc import errors as mvcc
-from esker.node.api import errors as apply
+from esker.protocol import errors as apply
 
 log = logging.getLogger("esker.api")
 
@@ -225,8 +224,8 @@ _TEXTS: dict[int, dict[type[BaseException], str]] = {
         apply.UnsupportedForLearner: "etcdserver: rpc not supported for learner",
     },
     OUT_OF_RANGE: {
-        mvcc.Compacted: "etcdserver: mvcc: required revision has been compacted",
-        mvcc.FutureRevision: "etcdserver: mvcc: required revision is a future revision",
+        apply.Compacted: "etcdserver: mvcc: required revision has been compacted",
+        apply.FutureRevision: "etcdserver: mvcc: required revision is a future revision",
         apply.LeaseTtlTooLarge: "etcdserver: too large lease TTL",
     },
     UNIMPLEMENTED: {MethodNotAllowed: "Method Not Allowed"},

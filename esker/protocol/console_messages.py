@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from esker.node.api.fields import Header, Json, Uint64
-from esker.node.api.messages import ApiMessage, Response
+from esker.protocol.fields import Header, Json, Uint64
+from esker.protocol.messages import ApiMessage, Response
 
 
 class DescribeRequest(ApiMessage):

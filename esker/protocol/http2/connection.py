@@ -9,10 +9,10 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
-from esker.node.http2 import frames, headers
-from esker.node.http2.endpoint import Endpoint, protocol_error
-from esker.node.http2.events import Data, Event, Headers
-from esker.node.http2.frames import (
+from esker.protocol.http2 import frames, headers
+from esker.protocol.http2.endpoint import Endpoint, protocol_error
+from esker.protocol.http2.events import Data, Event, Headers
+from esker.protocol.http2.frames import (
     ACK,
     DEFAULT_WINDOW,
     WINDOW_MAX,
@@ -21,9 +21,8 @@ from esker.node.http2.frames import (
     Setting,
     frame,
 )
-from esker.node.http2.headers import HeaderParser, MalformedRequest
-from esker.node.http2.sender import Http2Stream, Sender
-from esker.node.runtime.memory import Account
+from esker.protocol.http2.headers import HeaderParser, MalformedRequest
+from esker.protocol.http2.sender import Account, Http2Stream, Sender
 
 WRITE_TIMEOUT_SECONDS: Final = 60
 """How long a client may go without accepting any of a complete response."""

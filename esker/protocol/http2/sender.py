@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
-from esker.node.http2.frames import (
+from esker.protocol.http2.frames import (
     DATA,
     DEFAULT_WINDOW,
     END_HEADERS,
@@ -17,9 +17,6 @@ from esker.node.http2.frames import (
     Kind,
     frame,
 )
-
-if TYPE_CHECKING:
-    from esker.node.runtime.memory import Account, Hold
 
 WRITE_BYTES_MAX: Final = 1 << 20
 """The data in one write to the socket. The rest stays in its stream, where it is not copied."""
@@ -32,6 +29,20 @@ _CHUNK_OVERHEAD_BYTES: Final = 256
 _LAST: Final = END_HEADERS | END_STREAM
 _EMPTY_TABLE: Final = b"\x20"
 """The HPACK instruction that sets the size of the header table to 0."""
+
+
+class Hold(Protocol):
+    """The memory of one backlog."""
+
+    def resize(self, size: int) -> None: ...
+
+
+class Account(Protocol):
+    """A connection's share of a server's memory budget. `progress` counts the bytes sent."""
+
+    progress: int
+
+    def new_hold(self) -> Hold: ...
 
 
 class Backlog:

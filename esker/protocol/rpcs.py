@@ -11,9 +11,9 @@ from dataclasses import KW_ONLY, dataclass
 from enum import Enum, auto
 from typing import Any, Generic, TypeVar
 
-from esker.node.api import console_messages as console
-from esker.node.api import messages as m
-from esker.node.api import quota_messages as quotas
+from esker.protocol import console_messages as console
+from esker.protocol import messages as m
+from esker.protocol import quota_messages as quotas
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")

@@ -13,8 +13,8 @@ from typing import Any
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto
 
-from esker.node.api.fields import FieldKind, fields_of
-from esker.node.api.messages import ResponseHeader
+from esker.protocol.fields import FieldKind, fields_of
+from esker.protocol.messages import ResponseHeader
 
 _TYPES = {
     FieldKind.BYTES: FieldDescriptorProto.TYPE_BYTES,

@@ -1,0 +1,1 @@
+"""Converts messages to protobuf. `node.codec` adds what only a member needs, such as JSON."""
