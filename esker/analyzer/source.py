@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import struct
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -37,10 +38,7 @@ MEMBER_ROWS_PER_READ = 20
 
 _HEAD_BYTES = 512
 _ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
-_READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32, "map_size": 0}
-"""With `map_size` 0, LMDB adopts the writer's map size. With the default, reads fail if the file
-grows in the meantime.
-"""
+_READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32}
 _MAIN = struct.Struct(">Q")
 
 
@@ -231,7 +229,7 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
                 return
         if is_lmdb(head):
             _check_pages(path, os.stat(path).st_ctime_ns)
-        with lmdb.open(path, subdir=False, lock=False, **_READ) as environment:
+        with lmdb.open(path, _map_bytes(path), subdir=False, lock=False, **_READ) as environment:
             yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
         raise SourceError(f"{error.filename or path}: {error.strerror}") from error
@@ -268,19 +266,30 @@ def _open_member(data_dir: str) -> lmdb.Environment:
     """
     backend = os.path.join(data_dir, "member", "backend")
     etcd = os.path.join(data_dir, "member", "snap", "db")
-    if os.path.exists(etcd):
+    if os.path.isfile(etcd):  # An adoption leaves a directory in its place.
         raise SourceError(f"{data_dir} belongs to etcd. Stop etcd and use the file {etcd}")
     if not os.path.exists(os.path.join(backend, "CURRENT")):
         raise SourceError(f"{data_dir} is not the data directory of a member")
     while True:
         generation = _current(backend)
         try:
-            check_complete(os.path.join(backend, generation, "data.mdb"))
-            return lmdb.open(os.path.join(backend, generation), **_READ)
+            file = os.path.join(backend, generation, "data.mdb")
+            check_complete(file)
+            return lmdb.open(os.path.dirname(file), _map_bytes(file), **_READ)
         except (lmdb.Error, FileNotFoundError):
             # Defragmentation may have switched generations since CURRENT was read.
             if _current(backend) == generation:
                 raise
+
+
+def _map_bytes(file: str) -> int:
+    """Reads fail once the file outgrows the map. So return 0, with which LMDB takes the largest map
+    that a writer has ever had, unless `ulimit -v` may not allow that.
+    """
+    limit, _ = resource.getrlimit(resource.RLIMIT_AS)
+    if limit == resource.RLIM_INFINITY:
+        return 0
+    return max(limit // 4, os.path.getsize(file) * 3 // 2)  # A member under that limit has as much.
 
 
 def _current(backend: str) -> str:

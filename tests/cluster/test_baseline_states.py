@@ -15,6 +15,7 @@ import pytest
 from esker.launcher import initial_cluster
 from tests import baseline
 from tests.cluster.conftest import NewCluster
+from tests.cluster.eskerctl import run
 from tests.cluster.harness import Member, wait_until
 
 pytestmark = pytest.mark.xdist_group("stored peer ports")
@@ -111,6 +112,12 @@ def test_a_state_of_e7bb3e32(
     for each in state.serving:
         members[each].start()
     check_serving([members[each] for each in state.serving])
+
+    for each in state.serving[:1]:
+        # The tools must not trip over anything that the state has left behind.
+        for source in ((), ("--from", str(members[each].data_dir))):
+            done = run("space", *source, at=members[each].client_url)
+            assert done.code == 0, done.err
 
     refused = {each.removesuffix("-before"): folder / each for each in state.refused}
     for each, directory in refused.items():

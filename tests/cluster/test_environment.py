@@ -83,6 +83,18 @@ def test_other_resource_limits(new_cluster: NewCluster, option: str) -> None:
     assert member.stop() == 0
 
 
+def test_space_works_after_a_restart_with_less_address_space(new_cluster: NewCluster) -> None:
+    """The database records the size of the largest map that it has ever had."""
+    member = new_cluster(1).start()[0]
+    member.client.put(b"key", b"value")
+    member.stop()
+    member.command = ("prlimit", f"--as={4 << 30}", *Member.command)
+    member.start()
+    member.wait_healthy()
+    done = run("space", at=member.client_url)
+    assert done.code == 0, done.err
+
+
 @pytest.mark.parametrize(
     ("option", "hint"), [(f"--stack={256 << 10}", "LimitSTACK="), ("--nofile=128", "LimitNOFILE=")]
 )
