@@ -26,7 +26,7 @@ LEASE_CHECKPOINT_MS = 300_000
 """How often a lease's remaining TTL is checkpointed, as in etcd. Shorter leases never are."""
 
 FLOOR_MS = 10_000
-"""In space mode, the history that is always kept, unless a retention is set."""
+"""The history that is kept even if its room is needed, unless space mode has a retention."""
 
 ADOPTING = "adopting"
 """The subdirectory of the data directory in which `node.storage.adoption` works."""
@@ -175,11 +175,14 @@ class NodeConfig:
     auto_compaction_mode: str = _store(
         _choice_or_empty("periodic", "revision", "space"),
         "",
-        "periodic, revision or space (keep the history that fits in the quota); space if neither"
-        " mode nor retention is set",
+        "periodic, revision or space (keep the history that fits in the quota); always space if no"
+        " retention is set",
     )
     auto_compaction_retention: str = _store(
-        str, "", "history to keep: hours, a duration, or a number of revisions; 0: all"
+        str,
+        "",
+        "history to keep: hours, a duration, or a number of revisions; 0: all. The periodic and"
+        " revision modes keep less if the quota needs the room",
     )
     auto_compaction_quota_percent: int = _store(
         values.integer(10, 70),
@@ -374,12 +377,22 @@ class NodeConfig:
         """The auto-compaction mode and retention: milliseconds, or revisions in revision mode. A
         retention of 0 disables auto-compaction.
 
-        The mode defaults to space, or to periodic (as in etcd) if only the retention is set.
+        Without a retention, the mode is space. With one, it defaults to periodic, as in etcd.
         """
         mode, retention = self.auto_compaction_mode, self.auto_compaction_retention
         if retention:
             return mode or "periodic", read_retention(mode or "periodic", retention)
-        return ("space", FLOOR_MS) if mode in ("", "space") else (mode, 0)
+        return "space", FLOOR_MS
+
+    @property
+    def auto_compacts(self) -> bool:
+        return self.compaction[1] > 0
+
+    @property
+    def history_floor_ms(self) -> int:
+        """The age below which history is kept even if its room is needed."""
+        mode, retention = self.compaction
+        return retention if mode == "space" else FLOOR_MS
 
     @property
     def lease_checkpoint_ms(self) -> int:

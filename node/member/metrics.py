@@ -118,15 +118,15 @@ def of_raft(consensus: Consensus, replica: Replica, late_ticks: int) -> Iterator
 def of_member(
     config: NodeConfig, own: int, replica: Replica, budget: MemoryBudget, quota: int
 ) -> Iterator[Metric]:
-    members, (mode, retention) = replica.applier.members, config.compaction
+    members = replica.applier.members
     waiting = sum(bool(account.waiters) for account in budget.waiting)
     yield from _gauges(
         "esker_",
         member_waiting=("1 while this member waits for its cluster and serves no clients.", 0),
-        auto_compaction_enabled=("1 if automatic compaction is on.", retention > 0),
+        auto_compaction_enabled=("1 if automatic compaction is on.", config.auto_compacts),
         auto_compaction_by_space=(
             "1 if history is compacted whenever it takes too much of the quota.",
-            retention > 0 and mode == "space",
+            config.auto_compacts,
         ),
         protocol_version=("This member's protocol version.", PROTOCOL_VERSION),
         cluster_protocol_version=(

@@ -9,6 +9,7 @@ network for them, and `run` runs them.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -39,7 +40,7 @@ from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.space.alarm import SpaceAlarm
-from esker.node.space.auto_compactor import AutoCompactor, Policy, new_policy
+from esker.node.space.auto_compactor import AutoCompactor, new_policy
 from esker.node.space.auto_defrag import AutoDefrag
 from esker.node.space.diagnosis import SpaceDiagnosis
 from esker.node.space.meter import Meter
@@ -105,19 +106,17 @@ def compose(
 ) -> Parts:
     loop, applier, members = asyncio.get_running_loop(), replica.applier, replica.applier.members
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
-    mode, retention = config.compaction
-    quota = Quota(
-        config.quota_backend_bytes, applier.quota, by_space=mode == "space" and retention > 0
-    )
-    policy = _policy(config, replica, quota)
-    admission = _admission(config, replica, quota, policy)
+    quota = Quota(config.quota_backend_bytes, applier.quota, by_space=config.auto_compacts)
+    by_space = _by_space(config, replica, quota)
+    by_retention = new_policy(*config.compaction, loop.time() * 1e3, replica.store.current_rev)
+    admission = _admission(config, replica, quota, by_space)
     own = identity.member_id
     consensus = Consensus(
         config, own, driver, replica, access=access, admission=admission, first_token=first_token
     )
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
     database = MaintenanceOperations(replica.backend, replica)
-    reports = _space_reports(config, replica, quota, policy)
+    reports = _space_reports(config, replica, quota, by_space)
     changes = MemberChanges(
         config, consensus, members, access, driver=driver, transport=transport, peer_rpc=peer_rpc
     )
@@ -141,8 +140,8 @@ def compose(
         changes,
         PrefixQuotaMonitor(applier.prefix_quotas, consensus),
         replica.compactor,
-        AutoCompactor(policy, consensus, replica),
-        *([policy] if isinstance(policy, BySpace) else []),
+        *(AutoCompactor(each, consensus, replica) for each in (by_space, by_retention) if each),
+        *([by_space] if by_space else []),
         AutoDefrag(config, consensus, database),
         SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
         reports,
@@ -192,7 +191,7 @@ def compose(
 
 
 def _space_reports(
-    config: NodeConfig, replica: Replica, quota: Quota, policy: Policy | None
+    config: NodeConfig, replica: Replica, quota: Quota, policy: BySpace | None
 ) -> SpaceReports:
     return SpaceReports(
         config.data_dir,
@@ -201,8 +200,8 @@ def _space_reports(
         lambda: replica.store,
         lambda: {
             "quota": quota.bytes,
-            "auto_compaction": config.compaction[1] > 0,
-            "reclaimable": policy.reclaimable_bytes() if isinstance(policy, BySpace) else None,
+            "auto_compaction": config.auto_compacts,
+            "reclaimable": policy.reclaimable_bytes() if policy else None,
             "limited_prefixes": [
                 each.prefix.decode() for each in replica.applier.prefix_quotas.all()
             ],
@@ -211,24 +210,27 @@ def _space_reports(
 
 
 def _admission(
-    config: NodeConfig, replica: Replica, quota: Quota, policy: Policy | None
+    config: NodeConfig, replica: Replica, quota: Quota, policy: BySpace | None
 ) -> Admission:
-    """Writers are paced only by default. With a longer retention they would wait too long."""
-    (_, retention), pacing = config.compaction, None
-    if isinstance(policy, BySpace) and retention <= FLOOR_MS:
-        pacing = Pacing(retention / 1e3, policy.history_bytes, policy.writer_delayed)
+    """Writers are not paced if space mode has a long retention, as they would wait too long."""
+    floor_ms, pacing = config.history_floor_ms, None
+    if policy and floor_ms <= FLOOR_MS:
+        pacing = Pacing(floor_ms / 1e3, policy.history_bytes, policy.writer_delayed)
     return Admission(replica, quota, txn_ops_max=config.max_txn_ops, pacing=pacing)
 
 
-def _policy(config: NodeConfig, replica: Replica, quota: Quota) -> Policy | None:
-    """Return the auto-compaction policy, or None if auto-compaction is disabled."""
-    mode, retention = config.compaction
-    if mode == "space" and retention:
-        return BySpace(
-            Meter(replica, quota).read,
-            share=config.auto_compaction_quota_percent / 100,
-            window_ms=config.auto_compaction_undo_window,
-            floor_ms=retention,
-        )
-    now_ms = asyncio.get_running_loop().time() * 1e3
-    return new_policy(mode, retention, now_ms, replica.store.current_rev)
+def _by_space(config: NodeConfig, replica: Replica, quota: Quota) -> BySpace | None:
+    """Return the policy that makes room, or None if auto-compaction is disabled.
+
+    It runs in etcd's modes too, because recovering from a full quota would discard all history.
+    There, age alone is no reason for it to compact: that is up to the retention.
+    """
+    if not config.auto_compacts:
+        return None
+    mode, _ = config.compaction
+    return BySpace(
+        Meter(replica, quota).read,
+        share=config.auto_compaction_quota_percent / 100,
+        window_ms=config.auto_compaction_undo_window if mode == "space" else math.inf,
+        floor_ms=config.history_floor_ms,
+    )

@@ -1,8 +1,8 @@
 """Automatic compaction, without which the database grows with every write.
 
 A `Policy` decides when to compact and to which revision: `Periodic`, `ByRevision`, or
-`policy.BySpace`. Policies read no clock; `AutoCompactor` passes them the current revision and the
-monotonic time in milliseconds.
+`policy.BySpace`, which also runs beside the other two. Policies read no clock; `AutoCompactor`
+passes them the current revision and the monotonic time in milliseconds.
 
 Every member samples the revision, but as a rule only the leader proposes compactions.
 
@@ -135,10 +135,10 @@ class ByRevision:
 
 
 def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Policy | None:
-    """Return the policy for `mode`, or None when `retention` is 0. `retention` is in
-    milliseconds for "periodic", and a number of revisions for "revision".
+    """Return the policy for one of etcd's modes, or None. `retention` is in milliseconds for
+    "periodic", and a number of revisions for "revision"; 0 disables both.
     """
-    if retention == 0:
+    if retention == 0 or mode == "space":
         return None
     if mode == "periodic":
         return Periodic(retention, now_ms, revision)
@@ -147,30 +147,27 @@ def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Polic
 
 
 class AutoCompactor(Feature):
-    """Proposes the compactions that a policy asks for. Does nothing without a policy."""
+    """Proposes the compactions that a policy asks for."""
 
-    def __init__(self, policy: Policy | None, consensus: Consensus, replica: Replica) -> None:
+    def __init__(self, policy: Policy, consensus: Consensus, replica: Replica) -> None:
         self._policy = policy
         self._consensus = consensus
         self._replica = replica
-        if policy is not None:
-            replica.role_observers.append(self._role_changed)
-            replica.applier.compaction_observers.append(self._compaction_applied)
+        replica.role_observers.append(self._role_changed)
+        replica.applier.compaction_observers.append(self._compaction_applied)
 
     async def run(self) -> None:
         policy = self._policy
-        while policy is not None:
+        while True:
             await asyncio.sleep(policy.wait_ms / 1e3)
             target = policy.tick(_now_ms(), self._replica.store.current_rev)
             if target is not None and await self._compact(target):
                 policy.succeeded(target, _now_ms())
 
     def _role_changed(self, leads: bool, _term: int) -> None:
-        assert self._policy is not None
         self._policy.paused = not leads
 
     def _compaction_applied(self, _job: Compaction) -> None:
-        assert self._policy is not None
         self._policy.compaction_applied(_now_ms())
 
     async def _compact(self, target: int) -> bool:

@@ -3,8 +3,7 @@
 Compaction frees pages but does not shrink the file. Defragmentation does not block clients, but it
 loads the disk, so a member waits until it has been quiet for 30 seconds.
 
-This runs only in the default auto-compaction mode, `space`. In the other modes the operator
-defragments, as in etcd.
+An operator who has disabled auto-compaction also defragments by hand, as in etcd.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ class AutoDefrag(Feature):
     ) -> None:
         self._consensus = consensus
         self._database = database
-        self._enabled = config.compaction[0] == "space"
+        self._enabled = config.auto_compacts
         self._quiet = 0
         self._applied = 0
 

@@ -9,6 +9,8 @@ The middle row keeps a mistake undoable. It counts puts, and not the history its
 delete turns much of the database into history while taking no room. Writers that would fill the
 database before the policy can act are slowed down (`node/replication/admission.py`).
 
+In etcd's modes, the retention takes the place of the first row.
+
 The size of the history is an estimate (`meter.py`). If it is off, the free space is still real, and
 the next check corrects it.
 """
@@ -70,7 +72,7 @@ class BySpace(Feature):
     """
 
     def __init__(
-        self, usage: Callable[[], Usage], *, share: float, window_ms: int, floor_ms: int
+        self, usage: Callable[[], Usage], *, share: float, window_ms: float, floor_ms: int
     ) -> None:
         self.paused = True
         self.wait_ms: float = CHECK_MS

@@ -32,8 +32,8 @@ class World:
         self.history: list[tuple[float, int]] = []
         self.throttled = 0
 
-    async def start(self) -> None:
-        await founded(self.cluster, 3, f"--quota-backend-bytes={QUOTA}", *SLOW_TICKS)
+    async def start(self, *flags: str) -> None:
+        await founded(self.cluster, 3, f"--quota-backend-bytes={QUOTA}", *SLOW_TICKS, *flags)
 
     async def accepts(self, request: Request, member: SimMember | None = None) -> bool:
         """Return whether a request succeeds, or else fails for lack of space."""
@@ -258,3 +258,23 @@ def test_only_live_data_stops_writes(
         await scenario(world)
 
     simulate(run, seed)
+
+
+@pytest.mark.parametrize(("mode", "retention"), [("periodic", "24h"), ("revision", "1000000")])
+def test_etcds_modes_keep_their_retention_only_while_it_fits(mode: str, retention: str) -> None:
+    async def scenario(cluster: SimCluster) -> None:
+        world = World(cluster, Random(0))
+        await world.start(
+            f"--auto-compaction-mode={mode}",
+            f"--auto-compaction-retention={retention}",
+            "--auto-compaction-undo-window=1s",
+        )
+        for _ in range(15):
+            assert await world.accepts(PutRequest(b"status", bytes(40_000)))
+        await asyncio.sleep(30)
+        assert world.compacted() <= 0, "the undo window has cut the retention short"
+        for _ in range(60):
+            assert await world.accepts(PutRequest(b"status", bytes(40_000)))
+        assert not world.alarms()
+
+    simulate(scenario)

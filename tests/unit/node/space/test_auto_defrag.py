@@ -43,13 +43,19 @@ async def test_a_busy_member_waits() -> None:
     [
         pytest.param(FREE_BYTES_MIN, 1, {}, id="few free bytes"),
         pytest.param(QUOTA, QUOTA - QUOTA // 3, {}, id="a small share"),
-        pytest.param(QUOTA, 0, {"auto_compaction_mode": "periodic"}, id="etcd's mode"),
+        pytest.param(QUOTA, 0, {"auto_compaction_retention": "0"}, id="no auto-compaction"),
     ],
 )
 async def test_free_pages_stay(size: int, in_use: int, settings: dict[str, str]) -> None:
     rig = Rig(size, in_use, **settings)
     await rig.wait_quietly()
     assert not rig.defragment.called
+
+
+async def test_a_member_with_etcds_flags_defragments_too() -> None:
+    rig = Rig(QUOTA, 0, auto_compaction_retention="1h")
+    await rig.wait_quietly()
+    assert rig.defragment.called
 
 
 async def test_full_disk_does_not_stop_the_task() -> None:
