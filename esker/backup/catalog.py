@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
-from itertools import groupby, pairwise
+from itertools import groupby, pairwise, takewhile
 from operator import attrgetter
 from typing import NamedTuple, Self
 
@@ -122,7 +123,10 @@ class Generation:
 
     def time_of(self, revision: int) -> float:
         """Return when `revision` was backed up."""
-        return min(file.time for file in self.snapshots + self.changes if file.last >= revision)
+        # Later files count only if none has the revision, since the clock may have stepped back.
+        files = sorted(file for file in self.snapshots + self.changes if file.last >= revision)
+        holding = [file for file in files if file.after < revision or file.last == revision]
+        return min(file.time for file in holding or files[:1])
 
 
 def _extent(files: list[File]) -> Span:
@@ -205,12 +209,20 @@ class Catalog:
         return [*(epoch for epoch in earlier if any(each.snapshots for each in epoch)), last]
 
     def times(self, cluster_id: int | None = None) -> list[tuple[float, int]]:
-        """Return (Unix seconds, revision at that time) for the newest generation, ascending."""
-        newest = self._current_epoch(cluster_id)[-1]
-        return sorted((file.time, file.last) for file in newest.changes if not file.late)
+        """Return (Unix seconds, revision at that time) for the newest generation, ascending in
+        both. A time that the clock has shown twice means the first, as in `locate`.
+        """
+        epoch = self._current_epoch(cluster_id)
+        newest, samples, latest = set(epoch[-1].changes), [], -math.inf
+        for file in _readings(epoch):
+            if file.time >= latest and file in newest:
+                samples.append((file.time, file.last))
+            latest = max(latest, file.time)
+        return samples
 
     def locate(self, moment: Moment | None, cluster_id: int | None = None) -> Point:
-        """Return the state at `moment`, or the latest one. It never includes a later write.
+        """Return the state at `moment`, or the latest one. It never includes a later write, so
+        a time that the clock has shown twice means the first.
 
         With `cluster_id`, only that cluster's newest epoch is searched. Otherwise, this raises
         SeveralEpochs if there are several, unless the moment is only in the oldest: any other may
@@ -240,7 +252,8 @@ class Catalog:
         elif isinstance(moment, int):
             points = [Point(each, moment) for each in generations]
         else:
-            points = [_at_time(each, moment.timestamp()) for each in generations]
+            epoch = [each for each in self.generations if each.epoch == generations[0].epoch]
+            points = _at_time(generations, _readings(epoch), moment.timestamp())
         point = ([each for each in points if each.generation.plan(each.revision)] or points)[-1]
         if isinstance(moment, datetime):
             self._check_nothing_missing_after(point, moment.timestamp())
@@ -357,16 +370,41 @@ def _without_later_states(point: Point, at: float) -> Point:
     return Point(earlier, revision) if earlier.plan(revision) else point
 
 
-def _at_time(generation: Generation, at: float) -> Point:
-    files = [file for file in generation.changes if not file.late] or generation.snapshots
-    by_time = attrgetter("time")
-    before = max((file for file in files if file.time <= at), key=by_time, default=None)
-    after = min((file for file in files if file.time > at), key=by_time, default=None)
-    next_revision = after.last if after else generation.extent.last
-    if before is None or (at - before.time > HOLE_SECONDS and next_revision != before.last):
-        since = Point(generation, before.last if before else generation.extent.first)
+def _readings(generations: list[Generation]) -> list[File]:
+    """Return the files that tell the revision at their time, in the order of the revisions."""
+    files: list[File] = []
+    for each in generations:
+        files += [file for file in each.changes if not file.late] or each.snapshots
+    return sorted(files, key=attrgetter("last", "time"))
+
+
+def _at_time(generations: list[Generation], readings: list[File], at: float) -> list[Point]:
+    """Return the point at the time `at` in each generation that knows it, or raise BackupError.
+
+    `readings` are those of the whole epoch. From the first one that is later than `at` on, all are
+    too late, even if the clock has stepped back since.
+    """
+    in_time = set(takewhile(lambda file: file.time <= at, readings))
+    repeated = [file for file in readings if file.time <= at and file not in in_time]
+    points = []
+    for generation in generations:
+        files = _readings([generation])
+        before = next((file for file in reversed(files) if file in in_time), None)
+        after = next((file for file in files if file not in in_time), None)
+        next_revision = after.last if after else generation.extent.last
+        if before:
+            was_idle = next_revision == before.last and not repeated
+            if was_idle or at - before.time <= HOLE_SECONDS:
+                points.append(Point(generation, before.last))
+    if points:
+        return points
+    if repeated:
         raise BackupError(
-            f"the backup was not up to date at {show_time(at)}. Choose a revision between"
-            f" {since} and {Point(generation, next_revision)}"
+            f"the backup's clock stepped back, so the state at {show_time(at)} is uncertain. Choose"
+            f" a revision: the clock last reached that time at revision {repeated[-1].last}"
         )
-    return Point(generation, before.last)
+    since = Point(generation, before.last if before else generation.extent.first)
+    raise BackupError(
+        f"the backup was not up to date at {show_time(at)}. Choose a revision between"
+        f" {since} and {Point(generation, next_revision)}"
+    )

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import os
 import struct
 import time
@@ -21,7 +22,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from esker.node.api.timeline import Sample, thin
+from esker.node.api.timeline import DAY, Sample, thin
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result
 from esker.protocol import errors
@@ -74,6 +75,8 @@ class RevisionTimes:
 
     - `samples`: see `Timeline`.
     - `_saved`: how many of them are in the file, or None if the file must be rewritten.
+    - `_repeated_until`: the clock has stepped back from this time. Until it gets there again, a
+      sample could give a user who means the first time a revision with later writes.
     """
 
     file: SampleFile
@@ -84,6 +87,7 @@ class RevisionTimes:
     def __post_init__(self) -> None:
         self.samples: list[Sample] = []
         self._saved: int | None = None
+        self._repeated_until = -math.inf
         self._failing = False
         self._loaded = False
 
@@ -98,7 +102,8 @@ class RevisionTimes:
         await self.load()
         while True:
             # Writes before the first sample will never have a time, so take that one early.
-            await asyncio.sleep(SAMPLE_SECONDS if self.samples else _FIRST_SAMPLE_SECONDS)
+            is_first = not self.samples and self.clock() > self._repeated_until
+            await asyncio.sleep(_FIRST_SAMPLE_SECONDS if is_first else SAMPLE_SECONDS)
             await self.sample()
             await self.save()
 
@@ -118,9 +123,11 @@ class RevisionTimes:
         samples = self.samples
         if samples and (now < samples[-1][0] - SAMPLE_SECONDS or revision < samples[-1][1]):
             log.warning("the clock or the revision went backwards; forgetting earlier times")
+            if samples[-1][0] - now < DAY:  # Nobody goes by a clock that is further off.
+                self._repeated_until = samples[-1][0]
             samples.clear()
             self._saved = None
-        if samples and now <= samples[-1][0]:
+        if now <= (samples[-1][0] if samples else self._repeated_until):
             return
         if len(samples) > max(1, self._saved or 0) and samples[-2][1] == revision:
             samples.pop()

@@ -66,7 +66,7 @@ async def test_a_revision_that_is_not_promptly_confirmed_leaves_a_gap(
 
 @pytest.mark.parametrize(
     ("sample", "kept"),
-    [((100.5, 9), [(100, 5), (101, 6)]), ((50, 9), [(50, 9)]), ((102, 2), [(102, 2)])],
+    [((100.5, 9), [(100, 5), (101, 6)]), ((-DAY, 9), [(-DAY, 9)]), ((102, 2), [(102, 2)])],
 )
 async def test_going_backwards(
     sample: tuple[float, int], kept: list[tuple[float, int]], tmp_path: Path
@@ -74,6 +74,12 @@ async def test_going_backwards(
     member = await started(tmp_path / "times")
     await member.live((100, 5), (101, 6), sample)
     assert member.times.samples == member.file.read() == kept
+
+
+async def test_a_time_that_the_clock_shows_twice_has_no_revision(tmp_path: Path) -> None:
+    member = await started(tmp_path / "times")
+    await member.live((100, 5), (110, 6), (50, 7), (105, 8), (111, 9))
+    assert member.times.samples == member.file.read() == [(111, 9)]
 
 
 async def test_a_restart_drops_damaged_and_torn_samples(tmp_path: Path) -> None:
