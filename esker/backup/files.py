@@ -84,6 +84,7 @@ class Changes(msgspec.Struct, kw_only=True):
       one; 0 if the lease had ended. `more_ttls`: others are still to be looked up.
     - `auth`: the state after these changes. Unless `auth_confirmed`, it is only the last known one.
     - `auth_since`: before this revision, authentication may have been enabled unobserved.
+    - `quota`: the one set with `eskerctl quota SIZE`; 0 if there is none, and None if unknown.
     - `compacted`, `term`: the cluster's compaction revision and Raft term.
     - `anchor`: a digest of the changes of revision `last`, if known. It identifies the history.
     - `previous`, `snapshot`: the writer's previous change file and the newest snapshot, so that
@@ -99,6 +100,7 @@ class Changes(msgspec.Struct, kw_only=True):
     auth: Auth = Auth()
     auth_confirmed: bool = True
     auth_since: int = 0
+    quota: int | None = None
     compacted: int = 0
     term: int = 0
     anchor: bytes | None = None

@@ -35,8 +35,15 @@ from esker.bbolt.layout import Row
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
+from esker.node.apply.schema import CLUSTER, QUOTA
 from esker.node.files.etcd_files.convert import append_digest
-from esker.node.files.etcd_files.rows import EtcdKeyValue, EtcdLease, EtcdMember, with_revision
+from esker.node.files.etcd_files.rows import (
+    BUCKETS,
+    EtcdKeyValue,
+    EtcdLease,
+    EtcdMember,
+    with_revision,
+)
 from esker.protocol.codec.descriptors import protobuf_class
 from esker.reporter import SILENT, Reporter
 from esker.snapshots.files import atomic_write
@@ -95,12 +102,14 @@ class Tail:
     - `compacted`: how far the cluster had compacted its history by then.
     - `leases`: the TTL of each lease that a changed key is still attached to; 0 if unknown.
     - `auth`: the state of the users and roles at that point.
+    - `quota`: the last known `Changes.quota`.
     """
 
     def __init__(self, spool: IO[bytes], after: int, revision: int) -> None:
         self.after, self.revision, self.compacted = after, revision, 0
         self.leases: dict[int, int] = {}
         self.auth = Auth()
+        self.quota: int | None = None
         self._is_auth_confirmed = True
         self._spool = spool
         self._stored: list[tuple[File, int]] = []
@@ -117,6 +126,8 @@ class Tail:
             contents = unpack_changes(file, data)
             self.compacted = max(self.compacted, min(contents.compacted, self.revision))
             self._note_auth(contents)
+            if contents.quota is not None:
+                self.quota = contents.quota
             ttls |= {lease: ttl or ttls.get(lease, 0) for lease, ttl in contents.ttls.items()}
             if not contents.changes:
                 continue
@@ -194,6 +205,12 @@ class Tail:
                 if not ttl:
                     guessed.append(lease)
         return sorted(rows.items()), guessed
+
+    def cluster_rows(self) -> dict[bytes, bytes | None]:
+        """Return the changes to esker's `cluster` table. None deletes a row."""
+        if self.quota is None:
+            return {}
+        return {QUOTA: b"%d" % self.quota if self.quota else None}
 
 
 class History:
@@ -339,6 +356,9 @@ def write_snapshot(
         wanted, source = history.tail.auth, history.base._replace(auth=history.auth)
         leases, guessed = history.tail.lease_rows(dict(history.snapshot.rows(b"lease")), lease_ttl)
         buckets = {b"lease": leases}
+        if changed := history.tail.cluster_rows():
+            rows = {**dict(history.snapshot.rows(BUCKETS[CLUSTER])), **changed}
+            buckets[BUCKETS[CLUSTER]] = sorted((key, row) for key, row in rows.items() if row)
         if not source.auth.covers(wanted):
             if later := _later_auth(catalog, point, history):
                 source, users = later

@@ -61,7 +61,7 @@ def replay_tail(
         leases, guessed = tail.lease_rows(member.leases, lease_ttl)
         if revision < point.revision:
             rows = ((position, message) for position, _, message in tail.rows())
-            member.advance(point.revision, rows, leases, tail.compacted)
+            member.advance(point.revision, rows, leases, tail.cluster_rows(), tail.compacted)
     if member.is_bumped:
         reporter.note(f"{data_dir} keeps its revision bump, so its history is compacted.")
     return revision, guessed

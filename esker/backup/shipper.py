@@ -7,7 +7,7 @@ A new watch starts at the last revision that the backup already has, and must re
 changes for it. If not, a new epoch begins. If that revision is compacted, or files are lost or
 stay unreadable, a new generation begins, and `continuity.py` decides its epoch.
 
-A watch shows neither the TTLs of leases nor users and roles, so each round also asks for those.
+A watch does not show leases' TTLs, users and roles, or the quota, so each round asks for those.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ from esker.client import (
     LoginRequired,
     PermissionDenied,
     Unavailable,
+    Unimplemented,
     op,
     rpcs,
 )
@@ -117,6 +118,7 @@ class _Chain:
     current_at: float = 0.0
     sealed_at: float = 0.0
     sealed_auth: Auth | None = None
+    sealed_quota: int | None = None
     lease_of: dict[bytes, int] = field(default_factory=dict)
     lookups: OrderedDict[int, None] = field(default_factory=OrderedDict)
     queued: int = 0
@@ -262,6 +264,7 @@ class Shipper:
         header: ResponseHeader,
     ) -> NoReturn:
         auth, deadline = AuthReader(member), time.monotonic()
+        quotas = _quotas(member)
         # The first round may bring a whole outage's changes.
         if self._confirm_auth(member, chain, auth) == Auth() and chain.current_at:
             # Without an auth revision, as on some setups of etcd 3.4, anything may have happened.
@@ -272,6 +275,7 @@ class Shipper:
                 chain.pending.auth_confirmed = False
                 watch.receive(deadline, header.revision)
                 source.auth = self._confirm_auth(member, chain, auth)
+                chain.pending.quota = next(quotas, None)
                 _look_up_leases(member, chain)
             except (KeyboardInterrupt, SystemExit):
                 with suppress(Error):  # The changes stay unconfirmed, which a restore reports.
@@ -408,7 +412,8 @@ class Shipper:
         pending, now = chain.pending, time.time()
         current = pending.last >= revision and now - probed_at < STALE_SECONDS
         idle = current and abs(now - chain.sealed_at) >= IDLE_SECONDS
-        if pending.changes or pending.ttls or pending.auth != chain.sealed_auth or idle:
+        has_new_settings = pending.auth != chain.sealed_auth or pending.quota != chain.sealed_quota
+        if pending.changes or pending.ttls or has_new_settings or idle:
             _queue_lookups(chain)
             pending.more_ttls = bool(chain.lookups) or chain.lost_lookups
             pending.compacted = self._compacted
@@ -419,6 +424,7 @@ class Shipper:
                 pending.previous = name
             pending.after, pending.changes, pending.ttls = pending.last, [], {}
             chain.sealed_at, chain.queued = now, 0
+            chain.sealed_quota = pending.quota
             # The next round must store its confirmation, even if it has no changes.
             chain.sealed_auth = pending.auth if pending.auth_confirmed else None
         return current
@@ -435,6 +441,17 @@ class Shipper:
                 return
             self._backlog.popleft()
             self._status.recovered("destination")
+
+
+def _quotas(member: BlockingClient) -> Iterator[int | None]:
+    """Yield the current value for `Changes.quota` each time. etcd has none, and is asked once."""
+    with suppress(Unimplemented):
+        while True:
+            found = member.call(rpcs.QUOTA)
+            if not found.replicated:
+                yield 0
+            else:
+                yield None if found.lowered else found.quota
 
 
 def _queue_lookups(chain: _Chain) -> None:

@@ -19,7 +19,7 @@ from esker.mvcc.record import message_of
 from esker.mvcc.revision import first_row_key
 from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Members
-from esker.node.apply.schema import AUTH, END, FIRST, LEASE, PREFIX_QUOTAS
+from esker.node.apply.schema import AUTH, CLUSTER, END, FIRST, LEASE, PREFIX_QUOTAS
 from esker.node.config.load import load
 from esker.node.files.bootstrap import (
     BUILDING,
@@ -102,18 +102,28 @@ class RestoredMember:
         return stored is None or message_of(position, stored) != message
 
     def advance(
-        self, revision: int, rows: Iterable[Row], leases: list[Row], compacted: int
+        self,
+        revision: int,
+        rows: Iterable[Row],
+        leases: list[Row],
+        cluster: dict[bytes, bytes | None],
+        compacted: int,
     ) -> None:
-        """Append the rows up to `revision`, add leases, and schedule a compaction.
+        """Append the rows up to `revision`, write two other tables, and schedule a compaction.
 
         The cluster gets a new ID that depends on `revision`, so members that were advanced
         differently cannot form a cluster. After an interruption, restore the member again.
         """
         with inherit_owner(self._data_dir, self._wal_dir):
-            self._rebuild(revision, rows, leases, compacted)
+            self._rebuild(revision, rows, leases, cluster, compacted)
 
     def _rebuild(
-        self, revision: int, rows: Iterable[Row], leases: list[Row], compacted: int
+        self,
+        revision: int,
+        rows: Iterable[Row],
+        leases: list[Row],
+        cluster: dict[bytes, bytes | None],
+        compacted: int,
     ) -> None:
         building = os.path.join(self._data_dir, BUILDING)
         config = load([*self._flags, f"--data-dir={building}", f"--wal-dir={self._wal_dir}"], {})
@@ -139,6 +149,7 @@ class RestoredMember:
                 # Only the limits survive the conversion, and the cluster counts the keys again.
                 writes.write(PREFIX_QUOTAS, dict(FROM_ETCD[PREFIX_QUOTAS](limits)))
                 writes.write(LEASE, dict(FROM_ETCD[LEASE](leases)))
+                writes.write(CLUSTER, cluster)
                 if compacted > self._compacted:
                     writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(compacted)})
         asyncio.run(bootstrap(config, f"{self._cluster_id:x}+{revision}"))

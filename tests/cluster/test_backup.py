@@ -820,6 +820,21 @@ def test_a_replay_recounts_the_prefix_quotas(new_servers: NewServers, tmp_path: 
     assert used_bytes() == 0
 
 
+def test_a_quota_that_is_newer_than_the_snapshot_is_restored(
+    new_servers: NewServers, tmp_path: Path
+) -> None:
+    source, target = new_servers(ESKER, 1).start(), new_servers(ESKER, 1)
+    file = tmp_path / "early.db"
+    with new_backup(tmp_path, source) as backup:
+        backup.wait_for(source[0].client.put(b"key", b"early"))
+        ok("backup", "restore", backup.destination, str(file), "--bump-revision=0", at="")
+        ok("quota", "3GiB", at=all_of(source))
+        backup.wait_for(source[0].client.put(b"key", b"late"))
+    restore_into(target, file)
+    ok("backup", "replay", backup.destination, f"--data-dir={target[0].data_dir}", at="")
+    assert int(target.start()[0].client.status()["dbSizeQuota"]) == 3 << 30
+
+
 def test_a_stopped_backup_confirms_its_last_changes(
     new_servers: NewServers, tmp_path: Path
 ) -> None:

@@ -37,6 +37,7 @@ from esker.bbolt.reader import BboltFile
 from esker.bbolt.writer import BboltWriter
 from esker.ctl.cli import run
 from esker.mvcc.revision import row_key
+from esker.node.api.timeline import Timeline
 from esker.node.codec.protobuf_reader import reader
 from esker.node.files.etcd_files.rows import EtcdKeyValue, EtcdLease
 from esker.protocol.codec.protobuf import writer
@@ -168,6 +169,38 @@ def test_a_time_never_includes_a_later_write(backup: Backup) -> None:
     backup.fill()
     assert backup.restored(at(29.9)) == backup.state(20)
     assert backup.restored(at(30)) == backup.state(30)
+
+
+@pytest.mark.parametrize("is_new_generation", [False, True])
+def test_a_time_that_the_clock_showed_twice_means_the_first(
+    backup: Backup, is_new_generation: bool
+) -> None:
+    """After revision 60, the clock steps back by 45 seconds."""
+    backup.fill()
+    if is_new_generation:
+        backup.generation = new_generation(0xABC, START + 15)
+        backup.add_snapshot(60)
+    for after in range(60, 120, 10):
+        backup.add_changes(after, after + 10, delay=-45)
+    assert backup.restored(at(27)) == backup.state(20)
+    assert backup.restored(at(59)) == backup.state(50)
+    assert backup.restored(at(66)) == backup.state(110)
+
+    catalog = Catalog.read(str(backup.path))
+    assert catalog.locate(20).generation.time_of(30) == START + 30
+    timeline = Timeline(catalog.times())  # For `undo`.
+    assert timeline.at(START + 27) == (None if is_new_generation else (START + 20, 20))
+    assert timeline.at(START + 66) == (START + 65, 110)
+
+
+@pytest.mark.parametrize("seconds", [-900, 100])
+def test_a_time_that_the_clock_skipped_before_it_stepped_back(backup: Backup, seconds: int) -> None:
+    backup.fill()
+    backup.add_changes(60, 60, delay=1000)
+    backup.add_changes(60, 70, delay=seconds - 70)
+    backup.add_changes(70, 80, delay=seconds - 70)
+    with pytest.raises(BackupError, match=r"clock stepped back.* revision 70"):
+        backup.restored(at(seconds + 5))
 
 
 def test_a_time_at_which_the_backup_was_behind_is_rejected(backup: Backup) -> None:
@@ -585,6 +618,16 @@ def test_a_replay_heeds_the_users_of_a_snapshot(backup: Backup, tmp_path: Path, 
     backup.add_snapshot(10)
     assert run(["backup", "replay", str(backup.path), data_dir, "--to=10"]) == 1
     assert "anyone could read the data" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("to", "quota"), [(10, None), (20, b"5000000"), (30, None)])
+def test_a_restore_has_the_quota_of_its_point(backup: Backup, to: int, quota: bytes | None) -> None:
+    backup.add_snapshot(1)
+    backup.add_changes(1, 10)
+    backup.add_changes(10, 20, quota=5_000_000)
+    backup.add_changes(20, 30, quota=0)
+    _, file = restore(backup, f"--to={to}")
+    assert dict(BboltFile(file.read_bytes()).rows(b"eskerCluster")).get(b"quota") == quota
 
 
 def test_a_later_snapshot_confirms_no_users(backup: Backup) -> None:
