@@ -72,7 +72,6 @@ _WITHOUT_EFFECT = (
     ("only ping floods are rejected", "", "grpc-keepalive-min-time"),
     ("SO_REUSEPORT is never set", "socket-reuse-port", ""),
     ("SO_REUSEADDR is always set", "socket-reuse-address", ""),
-    ("a peer's address is never checked against its SANs", "peer-skip-client-san-verification", ""),
     ("a member does not connect to its own client port", "", "client-cert-file client-key-file"),
     ("etcd ignores this flag too", "", "next-cluster-version-compatible"),
 )
@@ -119,6 +118,7 @@ ONLY_ESKER = (
     "client-memory-bytes",
     "cluster-spec",
     "self-repair",
+    "set-member-localaddr",
 )
 """Flags that no etcd release has."""
 
@@ -134,7 +134,7 @@ GATES = {
     "LeaseCheckpointPersist": "experimental-enable-lease-checkpoint-persist",
     "StopGRPCServiceOnDefrag": "stop-grpc-service-on-defrag",
     "TxnModeWriteWithSharedBuffer": "txn-mode-write-with-shared-buffer",
-    "SetMemberLocalAddr": "",
+    "SetMemberLocalAddr": "set-member-localaddr",
     "FastLeaseKeepAlive": "",
     "PriorityRequest": "",
     "AllAlpha": "",

@@ -267,6 +267,14 @@ class NodeConfig:
     peer_cert_allowed_hostname: tuple[str, ...] = _peer_tls(
         values.words, (), "accept only peer certificates that are valid for one of these hosts"
     )
+    peer_skip_client_san_verification: bool = _peer_tls(
+        values.boolean, False, "accept a peer from an address that its certificate is not for"
+    )
+    set_member_localaddr: bool = _peer_tls(
+        values.boolean,
+        False,
+        "connect to https peers from the first advertised peer address that is not loopback",
+    )
 
     self_signed_cert_validity: int = _both_tls(
         values.capped(100, 1),

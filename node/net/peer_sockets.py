@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from ipaddress import ip_address
+from urllib.parse import urlsplit
 
 from esker.node.config.settings import NodeConfig
+from esker.node.net.peer_address import AddressCheck
 from esker.node.net.tls import Tls, certificate_of, peer_dialer, peer_listener
 from esker.node.net.tls_listener import listen_tls
 from esker.raft.net.sockets import Listener, NewProtocol, PeerUrl, PlainSockets, Sockets
@@ -14,7 +18,23 @@ from esker.raft.net.sockets import Listener, NewProtocol, PeerUrl, PlainSockets,
 def peer_sockets(config: NodeConfig) -> Sockets:
     """Return the sockets for the peer flags. Raises OSError if a certificate cannot be loaded."""
     listener, dialer = peer_listener(config), peer_dialer(config)
-    return PlainSockets() if listener is None or dialer is None else TlsSockets(listener, dialer)
+    if listener is None or dialer is None:
+        return PlainSockets()
+    check = None if config.peer_skip_client_san_verification else AddressCheck()
+    return TlsSockets(listener, dialer, check, source=source_address(config))
+
+
+def source_address(config: NodeConfig) -> str:
+    """Return the address to dial from, or "" to leave that to the routing table.
+
+    On a host with several addresses, that might choose one that the certificate does not list.
+    """
+    for url in config.own_peer_urls if config.set_member_localaddr else ():
+        with suppress(ValueError):  # It is a name.
+            address = ip_address(urlsplit(url).hostname or "")
+            if not (address.is_loopback or address.is_unspecified):
+                return str(address)
+    return ""
 
 
 class ResolvingSockets:
@@ -35,9 +55,15 @@ class ResolvingSockets:
 class TlsSockets(PlainSockets):
     """TLS for https URLs, plain TCP for http URLs. With TLS, both members present a certificate
     and check the other's name before any Raft traffic.
+
+    `check` is for the addresses of incoming connections, and `source` is that of outgoing ones.
     """
 
-    def __init__(self, listener: Tls, dialer: Tls) -> None:
+    def __init__(
+        self, listener: Tls, dialer: Tls, check: AddressCheck | None = None, source: str = ""
+    ) -> None:
+        self._check = check
+        self._source = (source, 0) if source else None
         self._listener = listener
         self._dialer = dialer
         self.roles = listener, dialer
@@ -45,7 +71,7 @@ class TlsSockets(PlainSockets):
     async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
         if not url.tls:
             return await super().listen(url, new_protocol)
-        return await listen_tls(self._listener, new_protocol, url.host, url.port)
+        return await listen_tls(self._listener, new_protocol, url.host, url.port, check=self._check)
 
     async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
         if not url.tls:
@@ -66,7 +92,9 @@ class TlsSockets(PlainSockets):
         """
         loop, context = asyncio.get_running_loop(), self._dialer.context()
         host = url.address or url.host
-        plain, protocol = await loop.create_connection(asyncio.Protocol, host, url.port)
+        plain, protocol = await loop.create_connection(
+            asyncio.Protocol, host, url.port, local_addr=self._source
+        )
         secure = None
         if not plain.is_closing():
             secure = await loop.start_tls(plain, protocol, context, server_hostname=url.host)

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from esker.node.net.peer_address import AddressCheck
 from esker.node.net.tls import Tls, certificate_of
 from esker.node.net.tls_alert import ServerHandshake
 from esker.raft.net.sockets import dual_stack_socket
@@ -61,11 +62,12 @@ async def listen_tls(
     *,
     full: Callable[[], bool] = lambda: False,
     plaintext: bool = False,
+    check: AddressCheck | None = None,
 ) -> TlsListener:
     """Listen on every address of `host`. Raises OSError."""
     both = dual_stack_socket(host or "", port, BACKLOG)
     if both is not None:
-        return TlsListener(tls, new_protocol, [both], full, plaintext=plaintext)
+        return TlsListener(tls, new_protocol, [both], full, plaintext=plaintext, check=check)
     found = await asyncio.get_running_loop().getaddrinfo(
         host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
@@ -79,7 +81,7 @@ async def listen_tls(
         for listening in sockets:
             listening.close()
         raise
-    return TlsListener(tls, new_protocol, sockets, full, plaintext=plaintext)
+    return TlsListener(tls, new_protocol, sockets, full, plaintext=plaintext, check=check)
 
 
 @dataclass(eq=False)
@@ -88,6 +90,7 @@ class TlsListener:
 
     - `full()`: whether the caller's connection limit is reached, counting `charged` too.
     - `plaintext`: also accept connections without TLS.
+    - `check`: admits a certificate only from an address that it is for.
     - `_pending`: the tasks of unfinished handshakes, oldest first.
     """
 
@@ -96,6 +99,7 @@ class TlsListener:
     sockets: list[socket.socket]
     full: Callable[[], bool]
     plaintext: bool = False
+    check: AddressCheck | None = None
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -185,9 +189,10 @@ class TlsListener:
         task = asyncio.current_task()
         assert task is not None
         handshake = ServerHandshake(connection)
+        done = _HandshakeDone(partial(self._check_certificate, host, task))
         try:
-            await self._loop.connect_accepted_socket(
-                lambda: _HandshakeDone(partial(self._hand_over, host, task)),
+            transport, _ = await self._loop.connect_accepted_socket(
+                lambda: done,
                 connection,
                 ssl=self.tls.context(),
                 ssl_handshake_timeout=HANDSHAKE_SECONDS,
@@ -196,6 +201,18 @@ class TlsListener:
             self._warnings["handshake"].warn(f"TLS handshake with {host} failed: {explain(error)}")
             if handshake.alert:
                 await self._reject(handshake.connection, handshake.alert)
+            return
+        if self.check and not transport.is_closing():
+            try:
+                why = await self.check.mismatch(certificate_of(transport), host)
+            except asyncio.CancelledError:
+                transport.abort()
+                raise
+            if why:
+                self._turn_away(host, why, transport)
+            elif not (done.is_lost or transport.is_closing()):
+                transport.resume_reading()
+                self._hand_over(task, transport)
 
     async def _reject(self, connection: socket.socket, data: bytes) -> None:
         """Send the reason for a rejection, drain the socket, and close it.
@@ -210,29 +227,41 @@ class TlsListener:
                 while left > 0 and (read := await self._loop.sock_recv(connection, 1 << 16)):
                     left -= len(read)
 
-    def _hand_over(self, host: str, task: asyncio.Task[Any], transport: Any) -> None:
-        """Hand a connection to its protocol, unless its certificate is rejected."""
-        self._pending.pop(task, None)
+    def _check_certificate(self, host: str, task: asyncio.Task[Any], transport: Any) -> None:
+        """Hand a connection over, unless it is rejected or its address has yet to be checked."""
         why = self.tls.revocation(transport) or self.tls.name_mismatch(certificate_of(transport))
         if why:
-            self._warnings["certificate"].warn(f"rejected {host}: {why}")
-            transport.abort()
-            return
+            self._turn_away(host, why, transport)
+        elif self.check:
+            transport.pause_reading()  # The check may have to wait for DNS.
+        else:
+            self._hand_over(task, transport)
+
+    def _turn_away(self, host: str, why: str, transport: asyncio.Transport) -> None:
+        self._warnings["certificate"].warn(f"rejected {host}: {why}")
+        transport.abort()
+
+    def _hand_over(self, task: asyncio.Task[Any], transport: asyncio.Transport) -> None:
+        self._pending.pop(task, None)
         protocol = self.new_protocol()
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
 
 
 class _HandshakeDone(asyncio.Protocol):
-    """Calls `hand_over` as soon as the handshake is done. If the certificate is rejected, it stays
+    """Calls `on_done` as soon as the handshake is done. If the certificate is rejected, it stays
     in place and discards the client's data.
     """
 
-    def __init__(self, hand_over: Callable[[asyncio.BaseTransport], None]) -> None:
-        self._hand_over = hand_over
+    def __init__(self, on_done: Callable[[asyncio.BaseTransport], None]) -> None:
+        self._on_done = on_done
+        self.is_lost = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._hand_over(transport)
+        self._on_done(transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.is_lost = True
 
 
 async def _peek(loop: asyncio.AbstractEventLoop, connection: socket.socket) -> bytes:

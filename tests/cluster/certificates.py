@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-LOOPBACK = ipaddress.ip_address("127.0.0.1")
+LOOPBACK = "127.0.0.1"
 LIFETIME = datetime.timedelta(days=1)
 
 
@@ -41,11 +41,20 @@ class Authority:
         self.certificate.write_bytes(signed.public_bytes(serialization.Encoding.PEM))
 
     def issue(
-        self, name: str, *, host: str = "localhost", expired: bool = False, days: float = 365
+        self,
+        name: str,
+        *,
+        host: str = "localhost",
+        address: str = LOOPBACK,
+        expired: bool = False,
+        days: float = 365,
     ) -> tuple[Path, Path]:
-        """Issue a server or client certificate for loopback. Return (certificate, key)."""
+        """Issue a server or client certificate for `address`, and for `host` unless that is empty.
+        Return (certificate, key).
+        """
         key = ec.generate_private_key(ec.SECP256R1())
-        names = x509.SubjectAlternativeName([x509.IPAddress(LOOPBACK), x509.DNSName(host)])
+        hosts = [x509.DNSName(host)] if host else []
+        names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(address)), *hosts])
         builder = self._builder(_named(name), key, days=-0.5 if expired else days)
         signed = builder.add_extension(names, critical=False).sign(self._key, hashes.SHA256())
         certificate, private = self.directory / f"{name}.pem", self.directory / f"{name}-key.pem"

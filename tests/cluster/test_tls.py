@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import ssl
 from pathlib import Path
 
@@ -10,6 +11,8 @@ import pytest
 from esker.raft.core.message import MessageType
 from esker.raft.net.handshake import Verdict
 from tests.cluster.certificates import Authority
+from tests.cluster.eskerctl import ok, run
+from tests.cluster.etcd_programs import Programs, on_each_server, started
 from tests.cluster.harness import Cluster, wait_until
 from tests.cluster.peer import (
     Impostor,
@@ -19,6 +22,7 @@ from tests.cluster.peer import (
 )
 from tests.cluster.secure import (
     SecureClient,
+    SecureCluster,
     assert_rejected,
     context_of,
     secure_cluster,
@@ -57,7 +61,7 @@ def check_clients(cluster: Cluster, authority: Authority, strangers: Authority) 
 
 
 def check_peers(cluster: Cluster, authority: Authority, strangers: Authority) -> None:
-    """A member only reads the hello of a caller with a valid certificate."""
+    """A member only reads the hello of a caller with a valid certificate for its address."""
     first, second = cluster[0], cluster[1]
     number = int(first.client.status()["header"]["cluster_id"])
     ids = {"cluster": number, "sender": second.id, "receiver": first.id}
@@ -66,7 +70,8 @@ def check_peers(cluster: Cluster, authority: Authority, strangers: Authority) ->
         assert b"ESKR" not in silent(plain)
     unknown = context_of(authority)
     unknown.load_cert_chain(*map(str, strangers.issue("stranger")))
-    for context in (context_of(authority), unknown):
+    elsewhere = context_of(authority, "application", address="127.0.0.99", host="")
+    for context in (context_of(authority), unknown, elsewhere):
         try:
             with connect(first.peer_url, context) as connection:
                 connection.sendall(hello(**ids))
@@ -96,3 +101,33 @@ def test_auto_tls(tmp_path: Path) -> None:
         client = SecureClient(cluster[0].client_url, trusting)
         assert client.healthy()
         client.close()
+
+
+@on_each_server
+@pytest.mark.parametrize("peers", ["plaintext", "auto-tls", "certificates"])
+def test_doctor_reports_a_peer_port_that_bypasses_authentication(
+    tmp_path: Path, server: Programs, peers: str
+) -> None:
+    with SecureCluster(tmp_path / "cluster", 1, {}) as cluster:
+        (member,), authority = cluster, Authority(tmp_path)
+        if peers != "plaintext":
+            member.peer_url = member.peer_url.replace("http:", "https:")
+            member.flags["initial-cluster"] = f"{member.name}={member.peer_url}"
+        if peers == "auto-tls":
+            member.flags["peer-auto-tls"] = "true"
+        elif peers == "certificates":
+            files = (*authority.issue("peer"), authority.certificate)
+            for flag, file in zip(("cert", "key", "trusted-ca"), files, strict=True):
+                member.flags[f"peer-{flag}-file"] = str(file)
+        started(cluster, server)
+
+        def open_ports(*login: str) -> list[list[str]]:
+            done = run("doctor", "--seconds=0.1", "-w", "json", *login, at=member.client_url)
+            problems = json.loads(done.out)["problems"]
+            return [each["members"] for each in problems if each["check"] == "open-peer-port"]
+
+        assert not open_ports()
+        for command in ("user add root:secret", "auth enable"):
+            ok(*command.split(), at=member.client_url)
+        expected = [] if peers == "certificates" else [[member.peer_url]]
+        assert open_ports("--user=root:secret") == expected

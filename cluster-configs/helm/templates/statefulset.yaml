@@ -82,6 +82,7 @@ spec:
               "listen-metrics-urls" "http://0.0.0.0:2381"
             }}
             {{- if .Values.tls.secretName }}
+            {{- /* DNS lags behind a pod's new address, so peers are told apart by the names in their certificates. */}}
             {{- $settings = mergeOverwrite $settings (dict
               "cert-file" "/etc/esker/tls/tls.crt"
               "key-file" "/etc/esker/tls/tls.key"
@@ -90,6 +91,7 @@ spec:
               "peer-trusted-ca-file" "/etc/esker/tls/ca.crt"
               "peer-client-cert-auth" true
               "peer-cert-allowed-hostname" (include "esker.hosts" .)
+              "peer-skip-client-san-verification" true
             ) }}
             {{- if .Values.tls.clientCertAuth }}
             {{- $settings = mergeOverwrite $settings (dict "client-cert-auth" true "trusted-ca-file" "/etc/esker/tls/ca.crt") }}

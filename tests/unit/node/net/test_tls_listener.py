@@ -7,15 +7,20 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import threading
+import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 import uvloop
 
+from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
-from esker.node.net.peer_sockets import TlsSockets, peer_sockets
+from esker.node.net.peer_address import AddressCheck
+from esker.node.net.peer_sockets import TlsSockets, peer_sockets, source_address
 from esker.node.net.tls import client_listener, peer_dialer, peer_listener
 from esker.node.net.tls_listener import listen_tls
 from esker.raft.net.sockets import PeerUrl, Sockets
@@ -120,6 +125,83 @@ def test_a_certificate_with_a_disallowed_name(
         caplog.clear()
         run(no_connection, TlsSockets(side, other), TlsSockets(side, other))
         assert "the common name of its certificate is 'member', not 'somebody'" in caplog.text
+
+
+def dialing_as(authority: Authority, *, address: str, host: str = "", **more: Any) -> NodeConfig:
+    certificate, key = authority.issue("dialer", address=address, host=host)
+    files = {"peer_client_cert_file": str(certificate), "peer_client_key_file": str(key)}
+    return config_of(authority, **files, **more)
+
+
+def test_a_certificate_for_another_address(
+    run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
+) -> None:
+    """As in etcd, an allowed name does not make up for that."""
+    config = dialing_as(ours, address="127.0.0.99", peer_cert_allowed_cn=("dialer", "member"))
+    run(no_connection, peer_sockets(config), peer_sockets(config))
+    assert "rejected 127.0.0.1: its certificate is for 127.0.0.99" in caplog.text
+    run(exchange, peer_sockets(replace(config, peer_skip_client_san_verification=True)))
+
+
+def test_a_peer_that_waits_for_a_lookup_loses_no_data(run: Run, ours: Authority) -> None:
+    def addresses_of(name: str) -> list[str]:
+        time.sleep(0.05)  # The dialer sends its hello meanwhile.
+        return {"n1.example": ["127.0.0.1"]}[name]
+
+    config = dialing_as(ours, address="127.0.0.99", host="n1.example")
+    listener, dialer = peer_listener(config), peer_dialer(config)
+    assert listener is not None and dialer is not None
+    run(exchange, TlsSockets(listener, dialer, AddressCheck(addresses_of, lambda _: [])))
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_a_peer_that_leaves_during_the_lookup_is_forgotten(
+    run: Run, ours: Authority, is_reset: bool
+) -> None:
+    asked, left, connections = threading.Event(), threading.Event(), set()
+
+    def addresses_of(_: str) -> list[str]:
+        asked.set()
+        left.wait(20)
+        return ["127.0.0.1"]
+
+    class Counted(asyncio.Protocol):
+        def connection_made(self, transport: asyncio.BaseTransport) -> None:
+            connections.add(self)
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            connections.remove(self)
+
+    async def scenario() -> None:
+        config = dialing_as(ours, address="127.0.0.99", host="n1.example")
+        tls, check = peer_listener(config), AddressCheck(addresses_of, lambda _: [])
+        assert tls is not None
+        listener = await listen_tls(tls, Counted, "127.0.0.1", 0, check=check)
+        url = PeerUrl.parse(f"https://127.0.0.1:{listener.sockets[0].getsockname()[1]}")
+        transport = await peer_sockets(config).connect(url, asyncio.Protocol)
+        await eventually(asked.is_set)
+        transport.abort() if is_reset else transport.close()
+        await asyncio.sleep(0.02)
+        left.set()
+        await eventually(lambda: not listener.pending and not connections)
+        listener.close()
+
+    run(scenario)
+
+
+def test_a_member_can_dial_from_the_address_in_its_certificate(run: Run, ours: Authority) -> None:
+    config = dialing_as(ours, address="127.0.0.99")
+    listener, dialer = peer_listener(config), peer_dialer(config)
+    assert listener is not None and dialer is not None
+    run(exchange, TlsSockets(listener, dialer, AddressCheck(), source="127.0.0.99"))
+
+
+@pytest.mark.parametrize(("is_enabled", "source"), [(True, "10.0.0.1"), (False, "")])
+def test_the_source_is_the_first_routable_address(is_enabled: bool, source: str) -> None:
+    urls = "https://a.example:2380,https://127.0.0.1:2380,https://10.0.0.1:2380"
+    gate = f"--feature-gates=SetMemberLocalAddr={str(is_enabled).lower()}"
+    config = replace(load([gate], {}), initial_advertise_peer_urls=tuple(urls.split(",")))
+    assert source_address(config) == source
 
 
 async def canceled_dial(sockets: TlsSockets) -> None:
