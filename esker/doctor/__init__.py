@@ -2,6 +2,7 @@
 
 survey     samples the members, and returns a diagnosis
 checks     the problems that samples can show, with their solutions
+peer_port  probes whether the peer ports bypass authentication
 facts      what a sample holds
 activity   who causes the load, for `top`
 recovery   the steps of `space recover`

@@ -63,6 +63,7 @@ class Check(Enum):
     SLOW_DISK = "slow-disk"
     NOT_COMPILED = "not-compiled"
     CERTIFICATE = "certificate"
+    OPEN_PEER_PORT = "open-peer-port"
 
 
 class Problem(NamedTuple):

@@ -30,6 +30,7 @@ from esker.client.probes import certificate_expiry, read_page, reported_quota
 from esker.doctor.checks import Problem, examine, headrooms
 from esker.doctor.facts import Headroom, MemberFacts, PrefixLimit
 from esker.doctor.locate import MemberUnreachable, locate
+from esker.doctor.peer_port import open_peer_ports
 from esker.node.net.tls_expiry import read_expiry
 from esker.protocol.messages import HashKVRequest, Member
 
@@ -77,6 +78,8 @@ def diagnose(client: BlockingClient, seconds: float) -> Diagnosis:
     problems = examine(
         first, second, own_certificates=own, unix_time=time.time(), clusters=clusters
     )
+    problems += open_peer_ports(client, members)
+    problems.sort(key=lambda problem: problem.severity.value)
     return Diagnosis(len(members), headrooms(first, second), problems, skipped, oldest)
 
 
