@@ -39,6 +39,22 @@ still `red`. The data is STATE_VALUES.
     adopting           a lone member, killed just after it committed an adoption: `adopting/`
     restoring          `eskerctl snapshot restore` was killed: `restoring/`
 
+7ac66e31 is 0.3.0. It has the same users and passwords as e7bb3e32, a quota that only `data/` holds,
+and the keys of the recipes. Their client was killed, its clock was in November 2023, and its claims
+have a TTL of a day:
+
+    calls       a counter at 7, and the receipt of that client under `.esker/`
+    held        a lock, with a holder and a waiter
+    partner     a semaphore for two, with one holder
+    election    led by `web-1`
+    cron        its schedule `nightly` has committed one tick, with a job for the queue `exports`
+    mail        a queue with a quota. Each job's payload is its ID: `claimed` has a worker,
+                `delayed` waits for a retry, `retried` has failed twice, and `fresh` is new. `dead`
+                is a dead letter, whose payload is `poison`
+
+7ac66e31-states has some of the states above. There, `recovered` is from `esker recover`, and has no
+`n3-before`.
+
 The expected values are those that the builds reported themselves.
 """
 
@@ -47,9 +63,9 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-COMMIT = "e7bb3e32cdc44a38311f950071caef6622f11615"
+COMMIT = "7ac66e314f0e39d85a1d14fe3afb44552cf16f42"
 """The baseline: the last release, whose members must work beside this build's."""
-PROTOCOL_VERSION = 3
+PROTOCOL_VERSION = 4
 """The baseline's."""
 
 PEER_PORTS = (22391, 22392, 22393)
@@ -97,6 +113,13 @@ OF_E7BB3E32 = {
         "used_keys": "2",
     },
     "member IDs": [4096883051771722118, 12007743783098012228, 14877693199546081291],
+}
+
+OF_7AC66E31 = {
+    "keys": 24,
+    # hash, compacted revision, revision
+    "hash": (1384145958, 3, 29),
+    "quota": 64 << 20,
 }
 
 STATE_VALUES = {b"color": b"green", b"empty": b"", b"shape": b"round"}

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+import esker
 from esker.bbolt.reader import BboltFile
+from esker.client import BlockingClient, LockBusy, QueueEmpty, Rejected
 from esker.launcher import initial_cluster
 from tests import baseline
 from tests.cluster import eskerctl
@@ -109,3 +113,83 @@ def test_the_cluster_of_e7bb3e32(
     assert [member.id for member in cluster] == baseline.OF_E7BB3E32["member IDs"]
     cluster[0].client.put(b"color", b"blue")
     assert cluster.wait_same_history()[2] == 22
+
+
+@SOURCES
+def test_the_files_of_7ac66e31(new_cluster: NewCluster, tmp_path: Path, source: str) -> None:
+    baseline.unpack("7ac66e31", tmp_path)
+    (member,), expected = new_cluster(1), baseline.OF_7AC66E31
+    start_from(member, tmp_path / source)
+    member.wait_healthy()
+    client = member.client
+    log_in(client, "ann")
+    with pytest.raises(ApiError, match="permission denied"):
+        client.get(b"calls")
+    log_in(client, "root")
+    assert (len(list(client.everything())), client.hash_kv()) == (
+        expected["keys"],
+        expected["hash"],
+    )
+    assert source != "data" or int(client.status()["dbSizeQuota"]) == expected["quota"]
+    (limit,) = client.call("maintenance/quota/prefix", {})["prefixes"]
+    assert limit["prefix"] == b64(b"mail/job:")
+
+    with esker.connect_blocking(member.client_url, user="root", password="secret-of-root") as kv:
+        assert kv.add("calls", 1) == 8
+        check_claims(kv, client)
+        check_queue(kv, client)
+        check_schedule(kv)
+
+
+def revoke_first(client: Client, prefix: bytes) -> None:
+    """End the oldest claim under `prefix`, as its lease would in a day."""
+    first = min(client.prefix(prefix).kvs, key=lambda each: each.create_revision)
+    client.call("lease/revoke", {"ID": first.lease})
+
+
+def check_claims(kv: BlockingClient, client: Client) -> None:
+    for _ in ("the holder", "the waiter"):
+        with pytest.raises(LockBusy), kv.lock("held", wait=0):
+            pass
+        revoke_first(client, b"held/")
+    with kv.lock("held", wait=0):
+        pass
+
+    with pytest.raises(Rejected), kv.lock("partner", limit=3, wait=0):
+        pass
+    place = partial(kv.lock, "partner", limit=2, wait=0)
+    with place(), pytest.raises(LockBusy), place():
+        pass
+
+    leader = kv.leader("election")
+    assert leader is not None and leader.value == b"web-1"
+
+
+def check_queue(kv: BlockingClient, client: Client) -> None:
+    def drain(name: str) -> list[tuple[str, bytes, int]]:
+        taken = []
+        with suppress(QueueEmpty):
+            while True:
+                with kv.queue(name).take(wait=0) as job:
+                    taken.append((job.id, job.value, job.attempt))
+        return taken
+
+    jobs = kv.queue("mail")
+    jobs.put("a duplicate", id="fresh")
+    jobs.put("new", id="new")
+    assert (jobs.count(), jobs.dead.count()) == (5, 1)
+    assert drain("mail") == [("retried", b"retried", 3), ("fresh", b"fresh", 1), ("new", b"new", 1)]
+    for name in ("claimed", "delayed"):
+        revoke_first(client, b"mail/lock:")
+        assert drain("mail") == [(name, name.encode(), 2)]
+    with jobs.dead.take(wait=0) as job:
+        assert (job.id, job.value) == ("dead", b"poison")
+    assert not client.prefix(b"mail/").kvs
+    assert drain("exports") == [("nightly@2023-11-14T03:00:00+00:00", b"everything", 1)]
+
+
+def check_schedule(kv: BlockingClient) -> None:
+    with kv.lock("cron") as lock:
+        tick = next(iter(lock.ticks("nightly", every=86400, offset=3 * 3600, missed="all")))
+        assert tick.id == "nightly@2023-11-15T03:00:00+00:00"
+        tick.commit()

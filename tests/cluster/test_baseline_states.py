@@ -1,4 +1,4 @@
-"""Members start from every state in which the baseline can leave a data directory.
+"""Members start from every state in which an earlier release can leave a data directory.
 
 `tests.baseline` describes the states. Only outcomes are checked: not what a member logs, nor
 whether one that must not serve exits or waits.
@@ -55,6 +55,17 @@ STATES = {
     "adopting": ALONE,
     "restoring": State(1, serving=(), refused=("n1",)),
 }
+STATES_BY_COMMIT = {
+    "e7bb3e32": STATES,
+    "7ac66e31": {
+        "founders": State(),
+        "restored-three": State(),
+        "forced": STATES["forced"],
+        "recovered": State(),
+        "repaired": State(),
+        "adopted": State(),
+    },
+}
 
 
 def check_values(member: Member) -> None:
@@ -84,12 +95,15 @@ def check_refused(member: Member, directory: Path) -> None:
     assert database.exists()
 
 
-@pytest.mark.parametrize("name", STATES)
-def test_a_state_of_e7bb3e32(
-    peer_ports: tuple[int, ...], new_cluster: NewCluster, tmp_path: Path, name: str
+@pytest.mark.parametrize(
+    ("commit", "name"),
+    [(commit, name) for commit, states in STATES_BY_COMMIT.items() for name in states],
+)
+def test_a_state(
+    peer_ports: tuple[int, ...], new_cluster: NewCluster, tmp_path: Path, commit: str, name: str
 ) -> None:
-    baseline.unpack("e7bb3e32-states", tmp_path, only=name)
-    state, folder = STATES[name], tmp_path / name
+    baseline.unpack(f"{commit}-states", tmp_path, only=name)
+    state, folder = STATES_BY_COMMIT[commit][name], tmp_path / name
     ids = json.loads((folder / "ids.json").read_text())
     cluster = new_cluster(state.size)
     members = {member.name: member for member in cluster}
