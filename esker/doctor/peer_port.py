@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
+from ipaddress import ip_address
 
 from esker.advice import Severity
 from esker.client import AuthenticationFailed, BlockingClient, Error, Unimplemented, rpcs
@@ -35,11 +36,19 @@ def open_peer_ports(client: BlockingClient, members: Sequence[Member]) -> list[P
         " it can read and replace all data without a password."
     )
     solution = (
-        "Use https peer URLs, with --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and"
-        " --peer-client-cert-auth. Or let a firewall admit only the members, and run `doctor` from"
-        " outside it."
+        "Set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file on all members, and then"
+        " move each to an https peer URL with `eskerctl member update`. Or let a firewall admit"
+        " only the members, and run `doctor` from outside it."
     )
-    return [Problem(Check.OPEN_PEER_PORT, Severity.WARNING, what, solution, found)]
+    severity = Severity.ADVICE if all(map(_is_loopback, found)) else Severity.WARNING
+    return [Problem(Check.OPEN_PEER_PORT, severity, what, solution, found)]
+
+
+def _is_loopback(url: str) -> bool:
+    host = PeerUrl.parse(url).host
+    with suppress(ValueError):  # It is a name.
+        return ip_address(host).is_loopback
+    return host == "localhost"
 
 
 def _has_authentication(client: BlockingClient) -> bool:
