@@ -92,6 +92,11 @@ class AuthState(msgspec.Struct, omit_defaults=True, frozen=True):
     logins_from: int = 0
 
 
+def has_auth_in(row: bytes | None) -> bool:
+    """Whether the row AUTH_STATE, which may be missing, enables authentication."""
+    return row is not None and msgspec.msgpack.decode(row, type=AuthState).enabled
+
+
 class User(msgspec.Struct, omit_defaults=True, frozen=True):
     """One user.
 

@@ -1,7 +1,7 @@
 """Creates a new cluster member's data directory from an esker or etcd snapshot, for disaster
 recovery or migration.
 
-Keys, history, leases and prefix quotas are kept. The old cluster's members, alarms and log index
+Keys, history, leases, users and quotas are kept. The old cluster's members, alarms and log index
 are dropped, and the normal bootstrap code then creates the member. All members restored from the
 same file, with the same --initial-cluster and token, therefore start from the same state. They get
 their origin when they first meet (`node.identity`).
@@ -47,6 +47,7 @@ from esker.node.apply.schema import (
     MEMBERS,
     MEMBERS_REMOVED,
     PAST,
+    QUOTA,
     TABLES,
 )
 from esker.node.config.load import ConfigError, load
@@ -83,7 +84,15 @@ def revision_by_clock() -> int:
 
     A bump alone would repeat its revisions if the same or an older file is restored later.
     """
-    return int(time.time() - _CLOCK_START) * _REVISIONS_PER_SECOND
+    return int((time.time() - _CLOCK_START) * _REVISIONS_PER_SECOND)
+
+
+def bumped(used: int, clock_revision: int, bump: int = SAFE_BUMP) -> int:
+    """Return where a cluster continues that may have lost writes after the revision `used`.
+
+    The bump is not added to the clock's revision, or the next restore would fall behind this one.
+    """
+    return clock_revision if clock_revision > used else used + bump
 
 
 def restore_snapshot(
@@ -132,8 +141,7 @@ def restore_snapshot(
         with open_tables(directories.backend) as (environment, tables):
             revision = max(stored_revisions(environment, tables))
             if bump_revision:
-                used = max(revision, seen_revision)
-                revision = clock_revision if clock_revision > used else used + bump_revision
+                revision = bumped(max(revision, seen_revision), clock_revision, bump_revision)
                 _bump_revision(tables, revision)
         asyncio.run(bootstrap(config, _digest(path, bump_revision)))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
@@ -205,7 +213,9 @@ OPENER = Opener(OsDisk(), open_copy, Wal, check_snapshot_file)
 
 
 def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
-    """Delete the members, the alarms and the log position. Keep only where the data is from."""
+    """Delete the members, the alarms and the log position. Keep where the data is from, and the
+    quota, without which the data may not fit.
+    """
     with environment.begin() as txn:
         old = {
             name: dict(read_rows(name, txn.cursor(tables[name]), FIRST, END, 0))
@@ -213,7 +223,9 @@ def drop_cluster_state(environment: lmdb.Environment, tables: Tables) -> None:
         }
     with tables.transaction() as writes:
         for name, rows in old.items():
-            writes.write(name, dict.fromkeys(rows))
+            writes.write(
+                name, dict.fromkeys(key for key in rows if (name, key) != (CLUSTER, QUOTA))
+            )
         writes.write(META, dict.fromkeys((CONSISTENT_INDEX, CONF_STATE)))
         writes.write(CLUSTER, {PAST: past_of_snapshot(old[CLUSTER], old[MEMBERS])})
 

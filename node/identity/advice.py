@@ -1,6 +1,7 @@
 """What a member tells its operator about a decision to wait or exit: the reason, and the way out.
 
-Text in backticks is a command that works as printed.
+Its log, its `/readyz` and `eskerctl doctor` all show this text, in which backticks enclose a
+command that works as printed.
 """
 
 from __future__ import annotations
@@ -12,34 +13,51 @@ from typing import NamedTuple
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import CHECK_VOLUMES, Directories
 from esker.node.identity.decide import Decision, Row, has_data
-from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Heard, Urls
+from esker.node.identity.facts import (
+    RUNS_ETCD,
+    Cause,
+    Condition,
+    Description,
+    Files,
+    Flags,
+    Heard,
+    Urls,
+)
 from esker.node.storage.damage import move_away_command
 from esker.protocol.messages import Member
 from esker.raft.wal.disk import Disk
 
 
 class Advice(NamedTuple):
-    """`state` completes "waiting for ...", and anyone may see it. `text` is only for the log.
+    """`state` completes "waiting for ...". `text` is empty if the wait needs no operator.
 
-    With `salvage`, the text continues with what can be saved from a damaged directory.
+    Anyone may see those two. `damage` is only for the log, because it may name a key. If there is
+    any, the text continues with what can be saved.
     """
 
     state: str
-    text: str
-    salvage: bool = False
+    text: str = ""
+    is_sealed: bool = False
+    damage: str = ""
+
+    @property
+    def reason(self) -> str:
+        return f"{'sealed, and ' if self.is_sealed else ''}waiting for {self.state}"
+
+    @property
+    def for_log(self) -> str:
+        return f"{self.damage}. {self.text}" if self.damage else self.text
 
 
-_RECOVER = "run `esker recover` beside the member with the most recent data"
 _ADD = "(once it runs, let it vote with member promote)"
 _NOT_REPAIRED = Advice(
     "a repair",
     "This member needs a fresh copy, and no leader has replaced it yet: {finding}. {check}"
-    " {seatless}A repair needs a quorum of the other members, so start them. If their data is lost"
-    f" too, {_RECOVER}.",
-    salvage=True,
+    " {seatless}A repair needs a quorum of the other members, so start any that are down. If their"
+    " data is lost too, {recover}.",
 )
 _ADVICE = {
-    Row.LISTENING: Advice("its peers", ""),
+    Row.LISTENING: Advice("its peers"),
     Row.CHANGING: Advice("its data directory", "{finding}"),
     Row.FORCE_REFUSED: Advice(
         "",
@@ -50,9 +68,9 @@ _ADVICE = {
         "the other members",
         "The {cluster} has a seat for this member, but {missing}. This member may have run before"
         " and been wiped, and then the only copy of some writes may be there. Start the other"
-        f" members. If their data is lost, {_RECOVER}",
+        " members. If their data is lost, {recover}",
     ),
-    Row.NO_REPAIR: Advice("", "{finding}. {check} {not_repaired}", salvage=True),
+    Row.NO_REPAIR: Advice("", "{finding}. {check} {not_repaired}"),
     Row.SEAT_USED: _NOT_REPAIRED,
     Row.NO_SEAT: _NOT_REPAIRED,
     Row.LISTED: Advice(
@@ -99,15 +117,23 @@ _ADVICE = {
 }
 _ETCD_PEERS = Advice(
     "the other members to switch from etcd",
-    "{unborn}. They stay untouched until all members run esker, and {missing}. Until then, you can"
-    " start etcd here again, and lose nothing. If a member is gone for good, start etcd on the"
-    " rest, and remove it with etcdctl. If they have no quorum, restart the one with the most"
-    " recent data with --force-new-cluster",
+    "{unborn}. They stay untouched until all members run esker, and {missing}. Stop etcd there, and"
+    " start esker with the same flags. Until then, you can start etcd here again, and lose nothing."
+    " If a member is gone for good, {without_etcd_peer}",
+)
+_STOPPED = Advice(
+    "a recovery",
+    "`esker recover` has stopped this member. If that command was interrupted, run it again. To"
+    " cancel it and keep the data, {recover}, without --snapshot",
+    is_sealed=True,
 )
 _SEALED = {
-    Cause.RECOVERY: "This member has stopped for a recovery. If it was interrupted, run it again.",
+    Cause.RECOVERY: "This member has stopped for a recovery, which has happened without it.",
     Cause.REPLACED: "This member's cluster was recovered or restored without it, as {seal}.",
-    Cause.RIVAL: "This member has given way to {seal}, which has its address or the same data.",
+    Cause.RIVAL: (
+        "This member has given way to {seal}, which has its address or the same data, or is one of"
+        " its listed peers."
+    ),
     Cause.LOST_WRITES: (
         "The cluster has lost writes, probably because a member was reset to an older copy of its"
         " data: {seal}."
@@ -116,7 +142,7 @@ _SEALED = {
 }
 _WAYS_OUT = (
     " {data_dir} may hold the only copy of some writes, so this member stays down. To give them up"
-    " and rejoin, {join}. To keep this history instead, run `esker recover` here, and name the"
+    " and rejoin, {give_up}. To keep this history instead, run `esker recover` here, and name the"
     " other members in --lost"
 )
 
@@ -129,13 +155,14 @@ def advise(
     failures: Mapping[str, str],
 ) -> Advice:
     """Explain a decision to wait, offer an ID or exit. `failures` says why URLs are silent."""
-    (flags, files, _), seat = facts, decision.seat
+    (flags, files, heard), seat = facts, decision.seat
     home = decision.cluster.state if decision.cluster else None
     advice = _ADVICE.get(decision.row)
     if files.seal and (advice is None or decision.row is Row.NO_SEAT):
-        advice = Advice("a choice between two histories", _SEALED[files.seal.cause] + _WAYS_OUT)
+        text = _SEALED[files.seal.cause] + _WAYS_OUT
+        advice = Advice("a choice between two histories", text, is_sealed=True)
         if files.seal.cause is Cause.RECOVERY and home is None:
-            advice = Advice("a recovery", _SEALED[Cause.RECOVERY])
+            advice = _STOPPED
     elif files.state.etcd and decision.row is Row.MISSING_PEERS:
         advice = _ETCD_PEERS
     assert advice is not None, decision
@@ -155,11 +182,19 @@ def advise(
             f" quorum, remove that flag, or run {'' if is_empty else f'{move} and '}`eskerctl"
             f" member replace {flags.name}` and start this member with the printed settings."
         )
+    give_up = join
+    if files.seal and files.seal.cause in (Cause.RIVAL, Cause.LOST_WRITES):
+        # That cluster has not bumped its revision, so it reuses those that clients have seen here.
+        command = shlex.join(["esker", "recover", "--lost", flags.name])
+        give_up = f"run `{command}` beside a member of the other cluster"
+    is_damaged = files.condition is Condition.DAMAGED
     listed = ", ".join(sorted(frozenset().union(*flags.peers.values())))
     text = advice.text.format(
         data_dir=config.data_dir,
         unborn=f"{config.data_dir} has {_UNBORN.get(files.condition)}",
-        finding=finding_of(config, files, decision),
+        finding=f"{config.data_dir} is damaged"
+        if is_damaged
+        else finding_of(config, files, decision),
         seal=files.seal.finding if files.seal else "",
         check=_what_to_check(config, disk, is_empty=is_empty),
         cluster=name_of(home),
@@ -173,9 +208,13 @@ def advise(
         obstacle=obstacle,
         not_repaired=not_repaired,
         join=join,
+        give_up=give_up,
         move=move,
+        recover=_how_to_recover(flags, files, heard),
+        without_etcd_peer=_without_etcd_peer(files.state, heard),
     )
-    return Advice(advice.state, text, advice.salvage and files.condition is Condition.DAMAGED)
+    has_salvage = is_damaged and "{finding}" in advice.text
+    return advice._replace(text=text, damage=files.finding if has_salvage else "")
 
 
 _UNBORN = {
@@ -183,6 +222,25 @@ _UNBORN = {
     Condition.RESTORED: "just been restored",
     Condition.ETCD: "etcd's files",
 }
+
+
+def _how_to_recover(flags: Flags, files: Files, heard: Heard) -> str:
+    """Name the member that has the most recent data, of those that respond."""
+    states = {each.name: each for each in heard.states if not each.is_damaged}
+    if files.condition is Condition.INTACT:
+        states[flags.name] = files.state
+    logs = {name: state.position.last for name, state in states.items() if has_data(state)}
+    if not logs:
+        return "restore a backup with `esker recover --snapshot FILE`"
+    return f"run `esker recover` beside {max(sorted(logs), key=lambda name: logs[name])}"
+
+
+def _without_etcd_peer(own: Description, heard: Heard) -> str:
+    """Forcing gives up writes, so mention it only if the members that are left have no quorum."""
+    present = {own.member, *(each.member for each in heard.states if each.etcd)}
+    if own.is_quorum(present):
+        return "start etcd on the rest, and remove that member with etcdctl"
+    return "and most are, restart the one with the most recent data with --force-new-cluster"
 
 
 def _how_to_join(flags: Flags, home: Description | None, row: Row, move: str) -> str:
@@ -224,14 +282,24 @@ def _what_to_check(config: NodeConfig, disk: Disk, *, is_empty: bool) -> str:
     return f"Its files are untouched. {CHECK_VOLUMES}."
 
 
-def opening_warning(flags: Flags, own: Description) -> str:
-    """What may keep a member with intact files from hearing its peers, or ""."""
+def advise_if_moved(flags: Flags, own: Description) -> Advice | None:
+    """What a member that runs at a new peer URL needs, since its peers reply to the old one."""
     seat = own.get(own.member)
-    if seat is None or len(own.members) == 1 or flags.urls.intersection(seat.peerURLs):
-        return ""
-    return (
-        f"its peers know this member as {_member(seat)}, where it does not hear itself. If it has"
-        f" moved, run `{_update_command(flags, own)}`"
+    if seat is None or flags.urls.intersection(seat.peerURLs):
+        return None
+    others = [each for each in own.members if own.member != each.ID]
+    stayed = [
+        m for m in others if not flags.peers.get(m.name, {*m.peerURLs}).isdisjoint(m.peerURLs)
+    ]
+    text = "start all members with their new URLs in --initial-cluster, and run `esker recover`"
+    if own.is_quorum([each.ID for each in stayed]):
+        clients = ",".join(url for each in stayed for url in each.clientURLs)
+        command = f"{_update_command(flags, own)} {shlex.quote(f'--endpoints={clients}')}"
+        text = f"run `{command}`. If the others have moved too, {text}"
+    return Advice(
+        "its peers to learn its new address",
+        f"Its peers know this member as {_member(seat)}, where it does not hear itself. If it has"
+        f" moved, {text}",
     )
 
 
@@ -283,10 +351,15 @@ def _why_missing(
             " peer certificate. If the address has changed, start etcd again, and run"
             f" `{_update_command(flags, files.state)}`"
         )
+    seat = files.state.member_at(urls)
+    if seat and any(each.etcd == RUNS_ETCD and each.member == seat.ID for each in heard.states):
+        return f"{name} still runs etcd"
     if urls and state is None:
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
         silent = "still runs etcd or is down" if files.state.etcd else "does not respond"
         return f"{name} {silent} ({why})"
+    if files.state.cluster and seat is None:
+        return f"{name} lists this member, but has the data of a separate cluster"
     if files.state.etcd:
         return f"{name} runs esker, but without its files from etcd (see its log)"
     if state and state.founds:

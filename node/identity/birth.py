@@ -1,6 +1,6 @@
 """The steps that put a member into a cluster: its own new one, or one that it joins.
 
-Each leaves the files loaded, except for `Switch`. After a crash, the member decides again.
+Each leaves the files loaded. After `force`, a `Switch` or a crash, the member decides again.
 """
 
 from __future__ import annotations
@@ -8,12 +8,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 
 import msgspec
 
+from esker.mvcc.backend import META
+from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Past, first_members, new_id
 from esker.node.files.bootstrap import (
     BootstrapError,
@@ -22,11 +24,13 @@ from esker.node.files.bootstrap import (
     open_data,
     reopen_data,
 )
+from esker.node.files.restore import bumped
 from esker.node.identity.decide import Decision, Row, has_data
 from esker.node.identity.directory import DataDirectory, staged_paths
 from esker.node.identity.facts import Cause, Condition, Flags, Order, Seal
-from esker.protocol.messages import Member
+from esker.protocol.messages import QuotaAction, QuotaRequest
 from esker.raft.core.types import Entry, EntryType, Snapshot
+from esker.raft.driver.state_machine import CommittedEntry
 
 log = logging.getLogger("esker.bootstrap")
 
@@ -40,6 +44,7 @@ async def found(
     """Give `origin` to restored files, or else write the initial state of the `listed` members."""
     if directory.found.condition is Condition.RESTORED:
         await _give_origin(directory, origin)
+        await directory.load(await reopen_data(directory.config, directory.opener))
         return
     directory.lock()
     config = replace(directory.config, initial_cluster=listed)
@@ -83,31 +88,30 @@ def _identity_in(decision: Decision) -> MemberIdentity:
     )
 
 
-async def force(directory: DataDirectory, flags: Flags, origin: int) -> None:
+async def force(directory: DataDirectory, flags: Flags, order: Order, clock_revision: int) -> None:
     """--force-new-cluster. At another address than its own, the member becomes a mere copy."""
-    directory.seal(Seal(Cause.RECOVERY, origin=origin))
-    await _begin_alone(directory, flags, origin, Past(), (), is_recovery=False)
+    directory.seal(Seal(Cause.RECOVERY, origin=order.origin))
+    await _begin_alone(directory, flags, order, clock_revision)
+    directory.note_force_flag()
+    await directory.examine()
 
 
-async def recover(directory: DataDirectory, flags: Flags, order: Order) -> None:
+async def recover(
+    directory: DataDirectory, flags: Flags, order: Order, clock_revision: int
+) -> None:
     """Carry out the last step of `esker recover`. The member is sealed for it."""
-    assert order.past is not None
     if order.restores:
         await _take_staged(directory, order.origin)
+    directory.discard_staged()
     if directory.loaded is None or not has_data(directory.found.state):
         raise BootstrapError(f"cannot recover: {directory.config.data_dir} has no intact data")
-    seats = [
-        msgspec.structs.replace(seat, ID=new_id(seat.peerURLs, "", f"{order.origin:x}"))
-        for seat in order.seats
-    ]
-    await _begin_alone(directory, flags, order.origin, order.past, seats, is_recovery=True)
+    await _begin_alone(directory, flags, order, clock_revision)
+    await directory.load(await reopen_data(directory.config, directory.opener))
 
 
 async def _take_staged(directory: DataDirectory, origin: int) -> None:
     config, disk, final = directory.config, directory.opener.disk, directory.paths
     staged = Directories.under(*staged_paths(config, str(origin)))
-    if origin not in directory.staged():
-        raise BootstrapError(f"cannot recover: there is no restored snapshot in {staged.member}")
     directory.set_aside("`esker recover` has restored a snapshot", has_quorum=False)
     directory.opener.hit("recovery.after_set_aside")
     for source, target in ((staged.backend, final.backend), (staged.wal, final.wal)):
@@ -117,37 +121,51 @@ async def _take_staged(directory: DataDirectory, origin: int) -> None:
 
 
 async def _begin_alone(
-    directory: DataDirectory,
-    flags: Flags,
-    origin: int,
-    past: Past,
-    seats: Sequence[Member],
-    *,
-    is_recovery: bool,
+    directory: DataDirectory, flags: Flags, order: Order, clock_revision: int
 ) -> None:
     """Make this member the only voter. It keeps its data, its ID and the cluster's ID.
 
     Every entry takes effect, since any of them may have been acknowledged to a client. Only
     unapplied membership changes are emptied, because they could add members back.
+
+    Other members may have acknowledged more. So the revision is bumped and the history compacted,
+    which makes clients reload. That comes after the last entry, which may compare revisions.
     """
     assert directory.loaded is not None
     (opened, replica), own = directory.loaded, directory.found.state
-    members = replica.applier.members
-    member = members.get(own.member)
+    applier = replica.applier
+    member = applier.members.get(own.member)
     assert member is not None
     end = {own.origin: opened.wal_state.position().last}
-    past = past.plus(own.past).plus(Past(end, sorted(own.urls)))
+    past = (order.past or Past()).plus(own.past).plus(Past(end, sorted(own.urls)))
     if flags.urls.isdisjoint(member.peerURLs):
         member = msgspec.structs.replace(member, peerURLs=list(directory.config.own_peer_urls))
-        past = past if is_recovery else Past()
-    entries = [entry for entry in opened.wal_state.entries if entry.index > own.index]
-    if any(entry.type == EntryType.CONF_CHANGE for entry in entries):
-        opened.wal.append(None, list(map(_without_change, entries)), None, sync=True)
-    await _give_origin(directory, origin, (member, past, seats))
-    removed = ",".join(f"{each.ID:x}" for each in own.members if own.member != each.ID)
-    log.warning(
-        "forced a new one-member cluster", extra={"member": f"{own.member:x}", "removed": removed}
-    )
+        past = Past() if order.past is None else past
+    seats = [
+        msgspec.structs.replace(seat, ID=new_id(seat.peerURLs, "", f"{order.origin:x}"))
+        for seat in order.seats
+    ]
+    logged = [entry for entry in opened.wal_state.entries if entry.index > own.index]
+    entries = list(map(_without_change, logged))
+    if entries != logged:
+        opened.wal.append(None, entries, None, sync=True)
+
+    def go_alone() -> None:
+        applier.members.keep_only(member, past, seats)
+        for alarm in applier.alarms.get():
+            if applier.members.is_removed(alarm.memberID):
+                applier.alarms.deactivate(alarm.memberID, alarm.alarm)
+        if order.restores and order.quota > applier.quota.bytes:
+            applier.quota.apply(QuotaRequest(QuotaAction.SET, order.quota))
+        revision = bumped(max(order.revision, replica.store.current_rev), clock_revision)
+        opened.backend.put(META, SCHEDULED_COMPACTED_REV, encode_int(revision))
+        removed = ",".join(f"{each.ID:x}" for each in own.members if own.member != each.ID)
+        log.warning(
+            "forced a new one-member cluster",
+            extra={"member": f"{own.member:x}", "removed": removed, "revision": revision},
+        )
+
+    await _give_origin(directory, order.origin, entries, go_alone)
 
 
 def _without_change(entry: Entry) -> Entry:
@@ -158,9 +176,13 @@ def _without_change(entry: Entry) -> Entry:
 async def _give_origin(
     directory: DataDirectory,
     origin: int,
-    alone: tuple[Member, Past, Sequence[Member]] | None = None,
+    entries: Sequence[Entry] = (),
+    change: Callable[[], None] = lambda: None,
 ) -> None:
-    """The WAL gets it first, in a snapshot marker. The birth is complete with the database."""
+    """Apply the log's last `entries`, store `change()` together with the origin, and close.
+
+    The WAL gets the origin first, in a snapshot marker. The birth is complete with the database.
+    """
     assert directory.loaded is not None
     (opened, replica), directory.loaded = directory.loaded, None
     backend, applier, hit = opened.backend, replica.applier, directory.opener.hit
@@ -169,19 +191,23 @@ async def _give_origin(
         context = applier.lineage.encode_context(index, origin)
         hard_state = opened.wal_state.hard_state
         opened.wal.append(
-            hard_state._replace(commit=max(hard_state.commit, index)),
+            hard_state._replace(commit=max(hard_state.commit, index + len(entries))),
             [],
             Snapshot(index, term, applier.members.conf_state, context),
             sync=True,
         )
     hit("recovery.after_wal")
-    if alone:
-        applier.members.keep_only(*alone)
+    pending = [CommittedEntry(each.index, each.term, each.data, None) for each in entries]
+    while pending:
+        del pending[: replica.apply(pending)]
+        await asyncio.sleep(0)
+    index, term = backend.applied()
+    backend.begin_entries()
+    change()
     applier.members.put_origin(origin)
     backend.end_entries(index, term)
     backend.close()  # This commits and syncs.
     hit("recovery.before_unseal")
-    await directory.load(await reopen_data(directory.config, directory.opener))
 
 
 class Switch:

@@ -136,8 +136,10 @@ def is_founder(flags: Flags, own: Description) -> bool:
     return flags.may_found and not flags.had_files
 
 
-def _has_listened(flags: Flags, heard: Heard) -> bool:
-    return not flags.listens or heard.seconds >= LISTEN_SECONDS
+def _has_listened(flags: Flags, own: Description, heard: Heard) -> bool:
+    """Even on loopback, a lone voter with peers in its flags must give them time to respond."""
+    listens = flags.listens or (own.is_lone_voter and bool(flags.peers))
+    return not listens or heard.seconds >= LISTEN_SECONDS
 
 
 # -- How a running cluster relates to this member
@@ -230,7 +232,7 @@ def _is_unusable(flags: Flags, own: Description, home: Cluster | None) -> bool:
     lists = [own, home.state] if home else [own]
     if _is_brought_here(flags, own) and any(each.member_at(flags.urls) for each in lists):
         return True
-    is_alone = [each.ID for each in own.voters] == [own.member] and bool(own.origin)
+    is_alone = own.is_lone_voter and bool(own.origin)
     return is_alone and home is not None and home.state.index > own.position.last_index
 
 
@@ -320,7 +322,7 @@ def _unborn(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Clu
     best = max(founders, key=lambda name: _rank_as_founder(founders[name]), default="")
     if best != flags.name:
         return Decision(Row.OTHER_FOUNDER, peers={best: peers[best]} if best else {})
-    if not _has_listened(flags, heard):
+    if not _has_listened(flags, own, heard):
         return Decision(Row.LISTENING)
     return Decision(Row.NEW, floor=_etcd_term(list(filter(None, states.values()))))
 
@@ -346,7 +348,14 @@ def _unlisted_peers(flags: Flags, own: Description, heard: Heard) -> dict[str, U
         urls = frozenset(url for m in own.members if own.member == m.ID for url in m.peerURLs)
         return {} if heard.was_reached and not heard.at(urls) else {flags.name: urls}
     if own.cluster:
-        return {}
+        # These peers list this member too, but were restored apart or are from another etcd.
+        states = {name: heard.at(urls) for name, urls in flags.peers.items()}
+        return {
+            name: flags.peers[name]
+            for name, state in states.items()
+            if state and state.cluster not in (0, own.cluster) and state.lists(flags.urls)
+            if state.sealed_for is None and not own.member_at(flags.peers[name])
+        }
     # The flags may list only this member, although its cluster has grown since.
     unlisted = heard.met.difference(flags.urls, *flags.peers.values())
     silent = {url: frozenset([url]) for url in sorted(unlisted) if not heard.at([url])}
@@ -384,12 +393,13 @@ def _intact(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Clu
     is_new_here = _is_brought_here(flags, own)
     if is_new_here and flags.peers and not any(map(own.member_at, flags.peers.values())):
         return Decision(Row.FOREIGN, seat=member)
-    for cluster in clusters:
+    imminent = (each for each in heard.imminent_clusters() if concerns(flags, own, each))
+    for cluster in (*clusters, *imminent):
         if not own.is_same_cluster(cluster.state) and _yields_to(flags, own, cluster):
             return Decision(Row.RIVAL, cluster)
     if any(_yields_to_etcd(own, state) for state in heard.states if state.etcd):
         return Decision(Row.RIVAL)
-    if (own.voters == [member] or is_new_here) and not _has_listened(flags, heard):
+    if (own.is_lone_voter or is_new_here) and not _has_listened(flags, own, heard):
         return Decision(Row.LISTENING)
     return _open(own, heard)
 
@@ -416,7 +426,8 @@ def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:
     theirs = other.state
     if theirs.origin in own.past.origins or own.origin in theirs.past.origins:
         return False
-    if len(theirs.members) == 1 and not own.is_kin(theirs):
+    is_related = own.is_kin(theirs) or (_is_listed(flags, other) and theirs.lists(flags.urls))
+    if len(theirs.members) == 1 and not is_related:
         return False  # Two lone members with the default peer URL are no rivals.
     seats = [flags.urls if own.member == each.ID else each.peerURLs for each in own.voters]
     taken = [theirs.member_at(urls) for urls in seats]
@@ -424,12 +435,14 @@ def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:
     is_larger = is_same_id and len(theirs.voters) > len(own.voters)
     if all(seat and not seat.isLearner for seat in taken) and (other.has_leader or is_larger):
         return True
+    is_rival = is_related or (is_same_id and any(taken))
+    return is_rival and other.has_leader and _rank_as_rival(theirs) > _rank_as_rival(own)
 
-    def rank(state: Description) -> tuple[int, int, int]:
-        return len(state.voters), len(state.members), state.origin
 
-    is_kin = own.is_kin(theirs) or (is_same_id and any(taken))
-    return is_kin and other.has_leader and rank(theirs) > rank(own)
+def _rank_as_rival(state: Description) -> tuple[int, ...]:
+    """Of two clusters of one size, an empty one stops, or else the one that does not serve yet."""
+    is_serving = state.has_leader and state.is_lone_voter
+    return len(state.voters), len(state.members), state.keys > 0, is_serving, state.origin
 
 
 def _yields_to_etcd(own: Description, etcd: Description) -> bool:

@@ -24,10 +24,18 @@ from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.node.api.log_messages import MemberAttributesRequest
+from esker.node.apply.auth_store import has_auth_in
 from esker.node.apply.lineage import Lineage, context_of
 from esker.node.apply.members import Members, Past, listed
 from esker.node.apply.requests import decode, is_of_type
-from esker.node.apply.schema import CLUSTER, MEMBERS, MEMBERS_REMOVED, decoding_rows
+from esker.node.apply.schema import (
+    AUTH,
+    AUTH_STATE,
+    CLUSTER,
+    MEMBERS,
+    MEMBERS_REMOVED,
+    decoding_rows,
+)
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import (
     BUILDING,
@@ -46,7 +54,14 @@ from esker.node.files.etcd_files.directory import EtcdDirectory
 from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Seal
 from esker.node.replication.replica import Replica
 from esker.node.storage.adoption import EtcdFiles
-from esker.node.storage.damage import DamagedFiles, damage_in, read_note, remove_note, write_note
+from esker.node.storage.damage import (
+    DamagedFiles,
+    damage_in,
+    read_note,
+    remove_note,
+    remove_tree,
+    write_note,
+)
 from esker.protocol.messages import Member
 from esker.raft.core.types import NONE, EntryType, Position
 from esker.raft.core.versions import PROTOCOL_VERSION
@@ -60,8 +75,8 @@ RECHECK_SECONDS = 4.0
 """The least time between two checks of damaged files. Slow checks get longer pauses."""
 SETTLE_SECONDS = 1.0
 """Files that have changed within this time may be a copy in progress."""
-IDENTITY_TABLES = (META, CLUSTER, MEMBERS, MEMBERS_REMOVED)
-"""What `Members` and `Lineage` read. They are small, so damage is usually elsewhere."""
+IDENTITY_TABLES = (META, CLUSTER, MEMBERS, MEMBERS_REMOVED, AUTH)
+"""What describes a damaged member. They are small, so the damage is usually elsewhere."""
 
 
 class Loaded(NamedTuple):
@@ -199,9 +214,10 @@ class DataDirectory:
             members.restore()
             lineage.restore()
             index, term = backend.applied()
+            has_auth = has_auth_in(backend.get(AUTH, AUTH_STATE))
         own = next((each.ID for each in members.list() if each.name == self.config.name), 0)
         state = Description(index, listed(members), members.origin, members.cluster_id, member=own)
-        state.returning = members.returning()
+        state.returning, state.has_auth = members.returning(), has_auth
         state.lineage, state.past = lineage.summary(), members.past
         state.position = Position(term, term, index)
         return state
@@ -243,6 +259,9 @@ class DataDirectory:
             name=self.config.name,
             returning=members.returning(),
             past=self._replaced.plus(members.past),
+            keys=replica.store.status().keys,
+            users=len(applier.auth.users()),
+            quota=applier.quota.bytes,
         )
 
     def staged(self) -> list[int]:
@@ -251,6 +270,12 @@ class DataDirectory:
         origins = map(int, filter(str.isdecimal, disk.list(root) if disk.exists(root) else ()))
         paths = {n: Directories.under(*staged_paths(self.config, str(n))) for n in origins}
         return [n for n, at in paths.items() if disk.exists(at.wal) and disk.exists(at.backend)]
+
+    def discard_staged(self) -> None:
+        for path in filter(None, staged_paths(self.config, "")):
+            if self._disk.exists(path := path.rstrip("/")):
+                with suppress(FileNotFoundError):  # `esker recover` may be deleting its own.
+                    remove_tree(self._disk, path)
 
     # -- the notes beside the files
 
@@ -289,11 +314,14 @@ class DataDirectory:
         self.had_files = True
         self.damaged.remove_marker()
         remove_note(self._disk, self.paths.seal)
+        self.note_force_flag()
+        return loaded
+
+    def note_force_flag(self) -> None:
         if self.config.force_new_cluster:
             write_note(self._disk, self._note("FORCED"), "--force-new-cluster has been used")
         else:
             remove_note(self._disk, self._note("FORCED"))
-        return loaded
 
     # -- changing it
 

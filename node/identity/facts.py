@@ -88,6 +88,7 @@ class Order(msgspec.Struct, frozen=True):
     """A step of the recovery to `origin`, for one `process`. Without a `past`, that seals itself.
 
     With one, it becomes the only voter, beside `seats`. `restores` says to use the staged snapshot.
+    `revision` is the highest of any member. `quota` is the cluster's, which a restore keeps.
     """
 
     process: int
@@ -95,6 +96,8 @@ class Order(msgspec.Struct, frozen=True):
     past: Past | None = None
     seats: list[Member] = []
     restores: bool = False
+    revision: int = 0
+    quota: int = 0
 
 
 class Description(msgspec.Struct):
@@ -116,8 +119,10 @@ class Description(msgspec.Struct):
     - `unlisted`: the IDs of the members that its cluster spec does not list.
     - `sealed_for`: None unless it is sealed; see `Seal.origin`.
     - `is_busy`: it has not examined its files yet, or they are changing.
-    - `around`: if it waits, the members that it hears of, and without IDs those in its flags.
+    - `around`: without IDs, the peers in its flags. If it waits, also the members that it hears of.
     - `staged`: the origins for which `esker recover` has put a snapshot beside its files.
+    - `keys`, `users`: how many it has. `quota`: the one that was set for the whole cluster.
+    - `is_listening`: it is about to run, unless it hears of a reason not to.
     - `version`: its protocol version. Version 3 does not send this field, or the later ones.
     """
 
@@ -154,6 +159,10 @@ class Description(msgspec.Struct):
     around: list[Member] = []
     staged: list[int] = []
     floor: Position = Position()
+    keys: int = 0
+    users: int = 0
+    quota: int = 0
+    is_listening: bool = False
 
     @property
     def urls(self) -> Urls:
@@ -169,6 +178,10 @@ class Description(msgspec.Struct):
         return [member for member in self.members if not member.isLearner]
 
     @property
+    def is_lone_voter(self) -> bool:
+        return [each.ID for each in self.voters] == [self.member]
+
+    @property
     def former_urls(self) -> Urls:
         """Where the clusters that this one replaces may still run."""
         return frozenset(self.past.at(self.urls).urls) - self.urls
@@ -178,6 +191,10 @@ class Description(msgspec.Struct):
 
     def member_at(self, urls: Collection[str]) -> Member | None:
         return next((m for m in self.members if any(url in urls for url in m.peerURLs)), None)
+
+    def lists(self, urls: Urls) -> bool:
+        """Whether its flags have a peer at one of these URLs."""
+        return not urls.isdisjoint(urls_of(each for each in self.around if not each.ID))
 
     def is_quorum(self, ids: Collection[int]) -> bool:
         return sum(voter.ID in ids for voter in self.voters) > len(self.voters) // 2
@@ -330,6 +347,15 @@ class Heard(NamedTuple):
                     groups.append(group := [])
                 group.append(report)
         return sorted(map(_merged, groups), key=lambda cluster: not cluster.has_leader)
+
+    def imminent_clusters(self) -> list[Cluster]:
+        """The lone voters that are about to run. Each will be its own leader in a moment."""
+        starting = (
+            Cluster(msgspec.structs.replace(state, members=state.seats), True, frozenset([url]))
+            for state, url in self.reports
+            if state.is_listening and state.origin and not state.is_damaged
+        )
+        return [each for each in starting if each.state.is_lone_voter]
 
 
 def _merged(reports: Sequence[Report]) -> Cluster:

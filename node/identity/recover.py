@@ -3,7 +3,8 @@
     1. plan   Ask every member. Refuse to lose data that the operator has not named.
     2. seal   Each member stops Raft, and durably agrees to the new origin.
     3. check  Ask again, now that the logs are frozen. Every seal must still be this recovery's.
-    4. birth  The member to keep becomes the only voter. Self-repair fills the other seats.
+    4. birth  The member to keep becomes the only voter, at a higher revision than any so far.
+              Self-repair fills the other seats.
 
 Nothing but the seals is stored about it, so it happens once, and after a crash it is run again.
 """
@@ -17,6 +18,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from esker.node.apply.members import Past, urls_of
+from esker.node.files.contents import Contents
 from esker.node.identity.decide import has_data
 from esker.node.identity.facts import (
     Description,
@@ -30,8 +32,8 @@ from esker.node.identity.facts import (
 from esker.node.identity.survey import PeerPorts, ask
 from esker.protocol.messages import Member
 
-FIRST_VERSION = 4
-"""The protocol version in which members began to take orders."""
+FIRST_VERSION = 5
+"""The protocol version in which members began to bump the revision in a recovery."""
 STEP_SECONDS = 600.0
 """How long a member may take for a step. It verifies its whole database when it restarts."""
 SILENT_SECONDS = 30.0
@@ -39,6 +41,10 @@ SILENT_SECONDS = 30.0
 SETTLE_SECONDS = 10.0
 REJOIN_SECONDS = 15.0
 _POLL_SECONDS = 0.2
+STOPPED_ADVICE = (
+    "Members that have stopped stay stopped until you run this again. To cancel the recovery and"
+    " keep their data, run it without --snapshot"
+)
 
 
 class RecoveryError(Exception):
@@ -57,7 +63,17 @@ class Party(NamedTuple):
 
     @property
     def has_data(self) -> bool:
-        return self.state is not None and not self.state.is_damaged and has_data(self.state)
+        state = self.state
+        return state is not None and not (state.is_damaged or state.etcd) and has_data(state)
+
+    @property
+    def can_vote(self) -> bool:
+        """Whether it runs Raft where its peers reach it, and not at a new address."""
+        state = self.state
+        if state is None or not state.members:
+            return False
+        seat = state.member_at(self.seat.peerURLs)
+        return state.has_leader or (seat is not None and state.member == seat.ID)
 
 
 class Plan(NamedTuple):
@@ -69,15 +85,32 @@ class Plan(NamedTuple):
     restores: bool
 
     @property
+    def parties(self) -> list[Party]:
+        return [self.keeper, *self.others]
+
+    @property
     def states(self) -> list[Description]:
-        return [party.state for party in (self.keeper, *self.others) if party.state]
+        return [party.state for party in self.parties if party.state]
+
+    @property
+    def newest(self) -> Description | None:
+        """The cluster's most recent data, or None if no member has any."""
+        own = self.states[0]
+        intact = (party.state for party in self.parties if party.state and party.has_data)
+        related = (state for state in intact if not _is_stranger(own, state))
+        return max(related, key=lambda state: state.revision, default=None)
+
+    @property
+    def has_auth(self) -> bool:
+        return any(state.has_auth for state in self.states)
 
     @property
     def is_needed(self) -> bool:
         """Whether there is a snapshot to restore, no quorum, or a member that is kept out."""
         own = self.states[0]
         peers = [each for each in self.states if own.is_same_cluster(each)]
-        running = {each.member for each in peers if each.members}
+        able = (party.state for party in self.parties if party.state and party.can_vote)
+        running = {each.member for each in able if own.is_same_cluster(each)}
         has_quorum = max(peers, key=lambda each: each.index).is_quorum(running)
         is_kept_out = any(each.sealed_for not in (None, own.origin) for each in self.states)
         return self.restores or is_kept_out or not has_quorum
@@ -88,13 +121,31 @@ class Plan(NamedTuple):
         A damaged member's count too, as far as they can be read.
         """
         own, state = self.states[0], party.state
-        if state is None or not (party.has_data or state.lineage.index):
+        if state is None or not (party.has_data or state.etcd or state.lineage.index):
             return False
         return _is_stranger(own, state) if self.restores else not own.contains(state)
 
+    def is_from_this_cluster(self, snapshot: Contents) -> bool:
+        """Addresses say little: staging often has those of production. They count only for etcd's
+        snapshots, and for a cluster that has lost all its data and may have begun again.
+        """
+        origins = {each for state in self.states for each in (state.origin, *state.past.origins)}
+        if not origins.isdisjoint(snapshot.past.origins):
+            return True
+        shares_url = not urls_of(party.seat for party in self.parties).isdisjoint(
+            snapshot.past.urls
+        )
+        is_empty = not any(state.keys or state.users or state.has_auth for state in self.states)
+        return shares_url and (is_empty or not snapshot.has_origin)
+
     def check(self) -> None:
         """Raise RecoveryError if this plan would give up more than it was told to."""
-        for party in (self.keeper, *self.others):
+        if self.states[0].etcd and not self.restores:
+            raise RecoveryError(
+                f"{self.keeper.name} still has etcd's files, so there is nothing to recover yet."
+                " `eskerctl doctor` says how to finish the switch from etcd, or how to go back"
+            )
+        for party in self.parties:
             if party.state and party.state.is_busy:
                 raise RecoveryError(f"{party.name} is not ready to take part. See its log")
             if party.state and party.state.version < FIRST_VERSION:
@@ -107,13 +158,19 @@ class Plan(NamedTuple):
                 f" that it stays down, and add --lost {','.join(sorted({*self.lost, *silent}))}"
             )
         keeper = self.keeper.name
-        if not self.restores and (not self.keeper.has_data or self.states[0].etcd):
+        if not self.restores and not self.keeper.has_data:
             intact = ", ".join(party.name for party in self.others if party.has_data)
             advice = f"Run this beside one of {intact}, or add" if intact else "Add"
-            raise RecoveryError(f"{keeper} has no intact data of esker's. {advice} --snapshot")
+            raise RecoveryError(f"{keeper} has no intact data. {advice} --snapshot")
         if ahead := [party for party in unnamed if self.loses_writes(party)]:
             best = max(ahead, key=lambda party: party.state.position.last if party.state else ())
-            keep = "Run this beside it" if best.has_data else "It is damaged, so see its log"
+            assert best.state is not None
+            if not best.has_data:
+                keep = "It is damaged or has etcd's files, so see its log"
+            elif self.restores or best.state.contains(self.states[0]):
+                keep = "Run this beside it"
+            else:
+                keep = f"Only one history can be kept. Run this beside it with {keeper} in --lost"
             raise RecoveryError(
                 f"{best.name} has writes that {keeper} lacks. {keep} or, to give them up, add"
                 f" {', '.join(party.name for party in ahead)} to --lost"
@@ -121,10 +178,14 @@ class Plan(NamedTuple):
 
 
 class Recovery:
-    """`flags` are those of the member to keep. `say` reports progress. Raises RecoveryError."""
+    """`flags` are those of the member to keep. `say` reports progress. Raises RecoveryError.
+
+    Once `has_ordered_birth`, that member finishes the recovery by itself, and owns the snapshot.
+    """
 
     def __init__(self, flags: Flags, ports: PeerPorts, say: Callable[[str], None]) -> None:
         self._flags, self._ports, self._say = flags, ports, say
+        self.has_ordered_birth = False
         self._now = asyncio.get_running_loop().time
 
     async def plan(self, lost: Collection[str], *, restores: bool) -> Plan:
@@ -142,7 +203,11 @@ class Recovery:
         listed = [*as_seats(flags.peers), *(each for each in own.around if not each.ID)]
         seats = self._seats([*_members_in(own), *own.around, *listed], listed)
         # The flags may list members that were removed long ago, and the files may be out of date.
-        peers = [p for p in await self._ask(seats) if p.state and not _is_stranger(own, p.state)]
+        peers = [
+            party
+            for party in await self._ask(seats)
+            if party.state and (party.state.lists(flags.urls) or not _is_stranger(own, party.state))
+        ]
         states = [party.state for party in peers if party.state]
         same = (state for state in states if own.is_same_cluster(state) or not own.index)
         members = _members_in(max([own, *same], key=lambda state: state.index))
@@ -150,6 +215,7 @@ class Recovery:
             members += listed
         for cluster in Heard(list(map(Report, states))).clusters():  # Such as a successor.
             members += _members_in(cluster.state) if cluster.state.origin != own.origin else []
+        members = [_where_it_responds(member, peers) for member in members]
         others = await self._settled(self._seats([*members, *(p.seat for p in peers)], listed))
         others = [
             Party(seat, None)
@@ -178,7 +244,12 @@ class Recovery:
 
         def state_at(seat: Member) -> Description | None:
             state = heard.at(seat.peerURLs)
-            if state is None or are_different_tokens(self._flags.token, state.token):
+            if state is None:
+                return None
+            has_other_token = are_different_tokens(self._flags.token, state.token)
+            if has_other_token and not (
+                state.lists(self._flags.urls) or seat.name == self._flags.name
+            ):
                 return None
             return state if not (seat.name and state.name) or seat.name == state.name else None
 
@@ -208,14 +279,21 @@ class Recovery:
         try:
             frozen = await self._freeze(plan, origin)
         except RecoveryError as error:
-            raise RecoveryError(f"{error}. Members stay stopped until you run this again") from None
+            raise RecoveryError(f"{error}. {STOPPED_ADVICE}") from None
         seats, past = [party.seat for party in plan.others], Past()
         for state in frozen.states:
             origins = dict.fromkeys([state.origin, *state.past.origins], (0, 0))
             past = past.plus(Past(origins, sorted(self._flags.urls | urls_of(seats))))
-        await self._give_birth(
-            frozen.keeper, Order(frozen.states[0].process, origin, past, seats, plan.restores)
+        order = Order(
+            frozen.states[0].process,
+            origin,
+            past,
+            seats,
+            plan.restores,
+            revision=max(state.revision for state in frozen.states),
+            quota=frozen.newest.quota if frozen.newest else 0,
         )
+        await self._give_birth(frozen.keeper, order)
         deadline = self._now() + REJOIN_SECONDS
         while True:
             await asyncio.sleep(_POLL_SECONDS)
@@ -247,8 +325,13 @@ class Recovery:
             is_as_ordered = (state.process, state.sealed_for) == (order.process, order.origin)
             if state.sealed_for is not None and not is_as_ordered:
                 raise RecoveryError(f"{keeper.name} has stopped again. See its log, and try again")
+            if is_as_ordered and order.restores and order.origin not in state.staged:
+                raise RecoveryError(
+                    f"{keeper.name} has lost the restored snapshot. {STOPPED_ADVICE}"
+                )
             return state.origin == order.origin and state.has_leader
 
+        self.has_ordered_birth = True
         self._say(f"Starting the new cluster on {keeper.name}")
         await self._order([keeper], lambda _: order, has_begun)
 
@@ -277,6 +360,12 @@ def _is_stranger(own: Description, other: Description) -> bool:
     names = [member.name for member in other.listed]
     is_related = own.is_kin(other) if own.origin else own.name in names or not names
     return bool(other.origin) and not is_related
+
+
+def _where_it_responds(member: Member, peers: list[Party]) -> Member:
+    """A member that has moved is found at its URL in the flags, which its member list lacks."""
+    urls = [party.seat.peerURLs for party in peers if member.name and party.name == member.name]
+    return member if not urls or member.peerURLs in urls else replace(member, peerURLs=urls[0])
 
 
 def _members_in(state: Description) -> list[Member]:

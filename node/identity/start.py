@@ -21,7 +21,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity import birth
-from esker.node.identity.advice import Advice, advise, finding_of, name_of, opening_warning
+from esker.node.identity.advice import Advice, advise, finding_of, name_of
 from esker.node.identity.decide import Action, Decision, Row, decide
 from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
 from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Order, Seal
@@ -66,13 +66,14 @@ class Refused(BootstrapError):
 
 
 class ReportWait(Protocol):
-    async def __call__(self, state: str, advice: str, more: Callable[[], str] = str, /) -> None:
+    async def __call__(self, advice: Advice, salvage: Callable[[], str] = str, /) -> None:
         """See `node.member.waiting.Waiting.report`."""
 
 
 class Start:
     """`draw()` returns a random, nonzero 63-bit number. `salvage()` blocks, and says what can be
-    saved from damaged files. `process` identifies this process to its peers.
+    saved from damaged files. For `clock_revision()`, see `node.files.restore`. `process`
+    identifies this process to its peers.
 
     `flags` are those of the last decision. `floor` is for this run only. `_offered` is the origin
     and the seat for which it has last drawn an ID.
@@ -87,11 +88,13 @@ class Start:
         *,
         report: ReportWait,
         draw: Callable[[], int],
+        clock_revision: Callable[[], int],
         salvage: Callable[[], str],
     ) -> None:
         self._directory, self._config = directory, directory.config
         self._ports, self._source = ports, source
         self._report, self._draw, self._salvage = report, draw, salvage
+        self._clock_revision = clock_revision
         self._now = asyncio.get_running_loop().time
         self._switch = birth.Switch(directory)
         self._offered: tuple[int, int] | None = None
@@ -104,6 +107,8 @@ class Start:
     async def run(self) -> Loaded:
         """Return the files once the member may run on them. Raises BootstrapError and OSError."""
         try:
+            if self._config.force_new_cluster and not self._directory.is_forced:
+                log.warning("ignoring --force-new-cluster until a start without it")
             # Listening also catches a wrong address in time. The first start persists every
             # member's peer URLs, so fixing the flag afterwards would have no effect.
             async with self.survey.answering(self._config.listen_peer_urls):
@@ -134,15 +139,13 @@ class Start:
         survey.announce(self.flags, files, decision, directory.staged())
         match decision.action:
             case Action.OPEN:
-                if self._config.force_new_cluster:
-                    log.warning("ignoring --force-new-cluster until a start without it")
                 self.floor = decision.floor
-                if warning := opening_warning(self.flags, files.state):
-                    log.warning(warning)
                 return True
             case Action.BIRTH | Action.JOIN if directory.etcd and not files.seal:
                 step = self._switch.step(decision, self._draw())
                 await self._work_on("the conversion of etcd's data", step)
+            case Action.BIRTH if decision.row is Row.FORCED:
+                await self._force(files.state)
             case Action.BIRTH | Action.JOIN:
                 await self._begin(decision)
                 return True
@@ -187,20 +190,26 @@ class Start:
         if decision.action is Action.JOIN:
             finding = finding_of(self._config, directory.found, decision)
             await birth.join(directory, self.flags, listed, decision, finding)
-        elif decision.row is Row.FORCED:
-            await birth.force(directory, self.flags, self._draw())
         else:
             await birth.found(directory, listed, decision, self._draw())
 
+    async def _force(self, own: Description) -> None:
+        revisions = (each.revision for each in self.survey.heard.states if own.is_kin(each))
+        order = Order(self.process, self._draw(), revision=max(revisions, default=0))
+        await birth.force(self._directory, self.flags, order, self._clock_revision())
+
     async def _obey(self, order: Order) -> bool:
         """Return whether the member has been born anew."""
-        files = self._directory.found
+        directory, files = self._directory, self._directory.found
         if order.past is None:
             self._agree_to(order, files)
-        elif files.seal and files.seal.origin == order.origin:
-            await self._work_on("a recovery", birth.recover(self._directory, self.flags, order))
-            return True
-        return False
+            return False
+        has_agreed = files.seal is not None and files.seal.origin == order.origin
+        if not has_agreed or (order.restores and order.origin not in directory.staged()):
+            return False
+        recovery = birth.recover(directory, self.flags, order, self._clock_revision())
+        await self._work_on("a recovery", recovery)
+        return True
 
     def _agree_to(self, order: Order, files: Files) -> None:
         if order.origin not in (files.state.origin, files.seal and files.seal.origin):
@@ -217,7 +226,7 @@ class Start:
 
     async def _wait(self, files: Files, decision: Decision, began: float) -> None:
         advice = self._advise(files, decision)
-        await self._report(advice.state, advice.text, lambda: self._salvaged(advice))
+        await self._report(advice, lambda: self._salvaged(advice))
         is_early = self.survey.heard.seconds < _EARLY_SECONDS
         pause = 0 if is_early else began + PROBE_SECONDS - self._now()
         await asyncio.sleep(max(pause, _EARLY_POLL_SECONDS))
@@ -227,7 +236,7 @@ class Start:
         step = asyncio.create_task(work)
         try:
             while not step.done():
-                await self._report(state, "")
+                await self._report(Advice(state))
                 await asyncio.wait([step], timeout=PROBE_SECONDS)
         finally:
             step.cancel()
@@ -238,11 +247,12 @@ class Start:
         return advise(self._config, disk, facts, decision, self._ports.failures)
 
     def _salvaged(self, advice: Advice) -> str:
-        return f" {self._salvage()}" if advice.salvage else ""
+        return f" {self._salvage()}" if advice.damage else ""
 
     async def _refusal(self, files: Files, decision: Decision) -> Refused:
         advice = self._advise(files, decision)
-        return Refused(advice.text + await asyncio.to_thread(self._salvaged, advice), decision.row)
+        salvaged = await asyncio.to_thread(self._salvaged, advice)
+        return Refused(advice.for_log + salvaged, decision.row)
 
     # -- while it runs, and afterwards
 
@@ -283,12 +293,12 @@ class Start:
     async def _wait_for_files(self, gone: FilesGone) -> None:
         """The operator is probably putting other files there, so create nothing in the meantime."""
         directory, deadline = self._directory, self._now() + DELETED_SECONDS
-        advice = gone_advice(gone.path, "was moved away") if gone.was_moved else ""
+        text = gone_advice(gone.path, "was moved away") if gone.was_moved else ""
         while not directory.notice_changes() or (
             not directory.opener.disk.exists(gone.path)
             and (gone.was_moved or self._now() < deadline)
         ):
-            await self._report("its data directory", advice)
+            await self._report(Advice("its data directory", text))
             await asyncio.sleep(PROBE_SECONDS / 2)
 
     async def after_removal(self, files: Files, *, has_served: bool) -> None:

@@ -38,7 +38,9 @@ TOLD_SECONDS = 1.5
 """How long a description counts that a peer has sent on its own."""
 _TOLD_MAX = 64
 _ROUNDS_PER_FORMER_PEER = 10
-"""A cluster that has several voters again asks its former peers rarely. They are probably gone."""
+"""A cluster with several voters rarely asks its former peers, and those that only the flags list.
+They are probably gone.
+"""
 
 
 class PeerPorts(Protocol):
@@ -68,11 +70,12 @@ async def ask(
 def announcement(flags: Flags, files: Files, heard: Heard, decision: Decision) -> Description:
     """What a waiting member says about itself."""
     own, condition = files.state, files.condition
-    answer = replace(own, members=[], seats=own.members, has_leader=False, has_auth=False)
+    answer = replace(own, members=[], seats=own.members, has_leader=False)
     answer.name, answer.version = flags.name, PROTOCOL_VERSION
     answer.token = own.token or flags.token
     answer.is_damaged = condition in (Condition.CHANGING, Condition.DAMAGED, Condition.REMOVED)
     answer.is_busy = condition is Condition.CHANGING
+    answer.is_listening = decision.row is Row.LISTENING and not flags.force
     clusters = (each.state for each in heard.clusters() if concerns(flags, own, each))
     answer.around = [*(m for state in clusters for m in state.members), *as_seats(flags.peers)]
     if files.seal:
@@ -165,7 +168,7 @@ class Survey:
         """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
         self._answer = announcement(flags, files, self.heard, decision)
         self._answer.process, self._answer.staged = self._process, staged
-        if decision.row is Row.CHANGING:
+        if decision.row in (Row.CHANGING, Row.FORCED):
             self._began = self._now()  # Be as patient with the new files as after a start.
         if decision.cluster and decision.cluster.state.member_at(flags.urls):
             self.heard = self.heard._replace(met=decision.cluster.state.urls)
@@ -223,7 +226,8 @@ class Lookout(Feature):
                 if not own.has_leader and (member := own.get(own.member)):
                     targets[own.member] = member.peerURLs  # A clone finds its original there.
                 if len(own.voters) == 1 or turn % _ROUNDS_PER_FORMER_PEER == 0:
-                    targets[0] = sorted(own.former_urls)
+                    listed = frozenset().union(*self._flags.peers.values())
+                    targets[0] = sorted(own.former_urls | (listed - own.urls))
                 for number, urls in targets.items():
                     if urls:
                         tasks.create_task(self._probe(number, urls))
@@ -247,7 +251,8 @@ class Lookout(Feature):
             self._alert(decision)
 
     def _note_auth(self, own: Description, heard: Heard) -> None:
-        states = (state for state in heard.states if state.has_auth and own.is_same_cluster(state))
+        running = (state for state in heard.states if state.members)
+        states = (state for state in running if state.has_auth and own.is_same_cluster(state))
         self._with_auth = max([self._with_auth, *states], key=lambda state: state.index)
 
 

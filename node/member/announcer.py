@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from esker.node.config.settings import NodeConfig
 from esker.node.config.values import unix_path
+from esker.node.identity.advice import Advice
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import open_waiting_port
 from esker.node.runtime.feature import Feature
@@ -24,8 +25,10 @@ class Announcer(Feature):
         self._announced: dict[str, object] = {}
         self._announce(is_listening=False, is_ready=False)
 
-    async def open_waiting_port(self, config: NodeConfig, state: Callable[[], str]) -> HttpServer:
-        port = await open_waiting_port(config, state)
+    async def open_waiting_port(
+        self, config: NodeConfig, advice: Callable[[], Advice]
+    ) -> HttpServer:
+        port = await open_waiting_port(config, advice)
         self._announce(is_listening=True)
         return port
 

@@ -22,9 +22,10 @@ from esker.node.files.bootstrap import (
     Opened,
     Opener,
 )
+from esker.node.identity.advice import advise_if_moved
 from esker.node.identity.decide import Decision
 from esker.node.identity.directory import DataDirectory, Loaded
-from esker.node.identity.facts import Condition, Files, Order
+from esker.node.identity.facts import Condition, Files, Order, as_seats
 from esker.node.identity.spec import SpecSource
 from esker.node.identity.start import Memory, Start
 from esker.node.identity.survey import Lookout, spoken
@@ -118,6 +119,7 @@ class Builder:
             memory,
             report=waiting.report,
             draw=self._draw,
+            clock_revision=seams.clock_revision,
             salvage=partial(seams.salvage_advice, config),
         )
 
@@ -133,6 +135,7 @@ class Builder:
         def files() -> Files:
             state = self.directory.describe(identity, replica, parts.driver.position())
             state.process, state.staged = start.process, self.directory.staged()
+            state.around = as_seats(start.flags.peers)
             if spec := self._source.current:
                 state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
             return Files(Condition.INTACT, state)
@@ -192,6 +195,7 @@ class Builder:
             wal=wal,
             port=seams.port(parts),
             waiting=self._waiting,
+            moved=advise_if_moved(start.flags, files().state),
             lookout=lookout,
             scaling=scaling,
             tls=self._tls,

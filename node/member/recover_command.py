@@ -11,23 +11,27 @@ import os
 import re
 import secrets
 import shutil
+import signal
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import aiohttp
 
+from esker.mvcc.errors import MvccError
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
+from esker.node.files.contents import Contents, read_contents
+from esker.node.files.etcd_files.convert import ConversionError
 from esker.node.files.ownership import inherit_owner
-from esker.node.files.restore import SAFE_BUMP, RestoreError, restore_snapshot, revision_by_clock
+from esker.node.files.restore import RestoreError, restore_snapshot
 from esker.node.identity.directory import staged_paths
 from esker.node.identity.facts import Flags
-from esker.node.identity.recover import Party, Plan, Recovery, RecoveryError
+from esker.node.identity.recover import STOPPED_ADVICE, Party, Plan, Recovery, RecoveryError
 from esker.node.identity.spec import SpecSource, read_spec
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_sockets import ResolvingSockets, peer_sockets
@@ -67,6 +71,16 @@ def _parser() -> argparse.ArgumentParser:
         metavar="PATH|URL",
         help="restore it, and discard all later writes",
     )
+    add(
+        "--allow-other-cluster",
+        action="store_true",
+        help="accept a snapshot that is not from this cluster",
+    )
+    add(
+        "--allow-no-auth",
+        action="store_true",
+        help="accept a snapshot that turns authentication off",
+    )
     add("--env-file", default="", metavar="FILE", help="a file with the member's ETCD_* variables")
     add("--yes", "-y", action="store_true", help="do not ask for confirmation")
     return parser
@@ -75,22 +89,19 @@ def _parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str]) -> int:
     """Return the exit status: 1 if the recovery has not happened, 2 for invalid settings."""
     options, flags = _parser().parse_known_args(arguments)
-    lost = {name for each in options.lost for name in each.replace(",", " ").split()}
     try:
         config = load(flags, _environment(options.env_file, has_flags=bool(flags)))
     except (ConfigError, OSError, UnicodeError) as error:
         print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
         return 2
-    origin = secrets.randbelow((1 << 63) - 1) + 1
     try:
-        return asyncio.run(_recover(config, lost, options.snapshot, origin, options.yes))
+        asyncio.run(_recover(config, options))
     except (RecoveryError, RestoreError, BootstrapError, OSError) as error:
         print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
+        return 1
     except KeyboardInterrupt:
-        print("esker recover: interrupted. If members have stopped, run it again", file=sys.stderr)
-    finally:
-        _discard(config, str(origin))
-    return 1
+        return 1
+    return 0
 
 
 def _environment(path: str, *, has_flags: bool) -> dict[str, str]:
@@ -115,41 +126,96 @@ def _discard(config: NodeConfig, origin: str) -> None:
             os.rmdir(os.path.dirname(path))
 
 
-async def _recover(
-    config: NodeConfig, lost: set[str], snapshot: str, origin: int, is_confirmed: bool
-) -> int:
+async def _recover(config: NodeConfig, options: argparse.Namespace) -> None:
     config, source = with_auto_tls(config), SpecSource(config, read_spec)
     await source.poll()
     ports = Discovery(ResolvingSockets(peer_sockets(config), lambda: source.addresses))
     flags = Flags.of(config, source.spec.members if source.spec else None)
     recovery = Recovery(flags, ports, lambda line: print(line, flush=True))
-    plan = await recovery.plan(lost, restores=bool(snapshot))
+    lost = {name for each in options.lost for name in each.replace(",", " ").split()}
+    plan = await recovery.plan(lost, restores=bool(options.snapshot))
     if not plan.is_needed:
         print("The cluster has a quorum, so there is nothing to recover.")
-        return 0
+        return
     plan.check()
-    if snapshot:
+    origin, outcome = secrets.randbelow((1 << 63) - 1) + 1, "Nothing has changed"
+    try:
+        await _prepare(config, plan, options, origin)
+        if not options.yes and not _confirm():
+            raise RecoveryError("nothing has changed. To go ahead, answer yes, or add --yes")
+        outcome = STOPPED_ADVICE
+        done = await recovery.carry_out(plan, origin)
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        if recovery.has_ordered_birth:
+            outcome = (
+                f"{config.name} may finish the recovery by itself. `eskerctl doctor` shows whether"
+                " it has, and what to do otherwise"
+            )
+        print(f"esker recover: interrupted. {outcome}", file=sys.stderr)
+        raise
+    finally:
+        if not recovery.has_ordered_birth:
+            _discard(config, str(origin))
+    voters = [each.name for each in done.keeper.state.voters] if done.keeper.state else []
+    print(f"Recovered. Voting: {', '.join(sorted(voters))}")
+    if waiting := [party.name for party in done.others if party.name not in voters]:
+        print(f"Yet to rejoin: {', '.join(waiting)}. Each votes once it runs and has caught up.")
+
+
+async def _prepare(
+    config: NodeConfig, plan: Plan, options: argparse.Namespace, origin: int
+) -> None:
+    """Show the plan. With a snapshot, check that, and restore it beside the member's files."""
+    if options.snapshot:
         if plan.keeper.has_data and not config.has_data:
             raise RecoveryError(
                 f"the data of {config.name} is not in {config.data_dir}; give --data-dir"
             )
-        revision = await _stage(
-            config, snapshot, origin, max(each.revision for each in plan.states)
-        )
-        print(f"Restore {snapshot} on {config.name}, with its revision bumped to {revision}.")
+        _discard(config, "")
+        with inherit_owner(*staged_paths(config, "")):
+            async with _local_file(config, options.snapshot, origin) as path:
+                contents = await asyncio.to_thread(_read, path, options.snapshot)
+                print(f"Restore {options.snapshot} on {config.name}.")
+                print(*_comparison(plan, contents), sep="\n", flush=True)
+                _check_snapshot(plan, contents, options)
+                await _stage(config, path, origin)
         print("All writes since that snapshot are discarded.")
     else:
         print(f"Rebuild the cluster from the data of {config.name}.")
     for party in plan.others:
         print(f"  {party.name}: {_fate(plan, party)}")
-    if not is_confirmed and not _confirm():
-        raise RecoveryError("nothing has changed. To go ahead, answer yes, or add --yes")
-    done = await recovery.carry_out(plan, origin)
-    voters = [each.name for each in done.keeper.state.voters] if done.keeper.state else []
-    print(f"Recovered. Voting: {', '.join(sorted(voters))}")
-    if waiting := [party.name for party in done.others if party.name not in voters]:
-        print(f"Yet to rejoin: {', '.join(waiting)}. Each votes once it runs and has caught up.")
-    return 0
+    print("The revision jumps forward and the history is compacted, so that clients reload.")
+
+
+def _comparison(plan: Plan, snapshot: Contents) -> Iterator[str]:
+    """The lines of a table that shows the snapshot beside the cluster."""
+    auth = {True: "on", False: "off"}
+    file = [snapshot.revision, snapshot.keys, snapshot.users, auth[snapshot.has_auth]]
+    cluster: list[object] = [*["unknown"] * 3, "on" if plan.has_auth else "unknown"]
+    if state := plan.newest:
+        cluster = [state.revision, state.keys, state.users, auth[plan.has_auth]]
+    rows = zip(("revision", "keys", "users", "authentication"), file, cluster, strict=True)
+    for name, in_file, in_cluster in (("", "snapshot", "cluster"), *rows):
+        yield f"  {name:<15}{in_file!s:>16}{in_cluster!s:>16}"
+
+
+def _check_snapshot(plan: Plan, snapshot: Contents, options: argparse.Namespace) -> None:
+    """These take their own flags, because scripts pass --yes whatever the file is."""
+    objections = {}
+    if not plan.is_from_this_cluster(snapshot) and not options.allow_other_cluster:
+        objections["--allow-other-cluster"] = (
+            "The snapshot is from another cluster, or from before this one was founded again"
+            f" (its peer URLs were {', '.join(snapshot.past.urls) or 'not recorded'})."
+        )
+    if plan.has_auth and not snapshot.has_auth and not options.allow_no_auth:
+        objections["--allow-no-auth"] = (
+            "The snapshot would turn authentication off, so anyone could read and write every key."
+        )
+    if objections:
+        raise RecoveryError(
+            f"nothing has changed. {' '.join(objections.values())} If it is the right file, add"
+            f" {' '.join(objections)}"
+        )
 
 
 def _fate(plan: Plan, party: Party) -> str:
@@ -164,32 +230,50 @@ def _fate(plan: Plan, party: Party) -> str:
 
 def _confirm() -> bool:
     print("Go ahead? [yes/no] ", end="", flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+    # asyncio's handler would only cancel the task, which leaves this read waiting.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        return sys.stdin.readline().strip().lower() in ("y", "yes")
+    finally:
+        signal.signal(signal.SIGINT, handler)
 
 
-async def _stage(config: NodeConfig, snapshot: str, origin: int, seen_revision: int) -> int:
-    """Build a one-member cluster beside the member's files, and return its revision."""
-    _discard(config, "")
+@asynccontextmanager
+async def _local_file(config: NodeConfig, snapshot: str, origin: int) -> AsyncIterator[str]:
+    """Yield the path of a snapshot. One that has to be downloaded is deleted afterwards."""
+    if not snapshot.startswith(("http://", "https://")):
+        yield snapshot
+        return
+    path = os.path.join(staged_paths(config, str(origin))[0], "snapshot.db")
+    await download(config, snapshot, path)
+    yield path
+    os.remove(path)
+
+
+def _read(path: str, name: str) -> Contents:
+    found = digests(path)
+    if found is None or found[0] != found[1]:
+        raise RestoreError(f"{name} is not a complete snapshot: it lacks a valid digest")
+    try:
+        return read_contents(path)
+    except (ConversionError, MvccError) as error:
+        raise RestoreError(str(error)) from error
+
+
+async def _stage(config: NodeConfig, path: str, origin: int) -> None:
+    """Build a one-member cluster. The member bumps its revision when it takes it."""
     data_dir, wal_dir = staged_paths(config, str(origin))
-    urls, path = config.own_peer_urls, snapshot
-    with inherit_owner(*staged_paths(config, "")):
-        if snapshot.startswith(("http://", "https://")):
-            await download(config, snapshot, path := os.path.join(data_dir, "snapshot.db"))
-        found = await asyncio.to_thread(digests, path)
-        if found is None or found[0] != found[1]:
-            raise RestoreError(f"{snapshot} is not a complete snapshot: it lacks a valid digest")
-        return await asyncio.to_thread(
-            restore_snapshot,
-            path,
-            name=config.name,
-            data_dir=data_dir,
-            wal_dir=wal_dir,
-            initial_cluster=",".join(f"{config.name}={url}" for url in urls),
-            initial_cluster_token=config.initial_cluster_token,
-            initial_advertise_peer_urls=",".join(urls),
-            bump_revision=SAFE_BUMP,  # Clients keep running through such a restore.
-            seen_revision=max(seen_revision, revision_by_clock()),
-        )
+    urls = config.own_peer_urls
+    await asyncio.to_thread(
+        restore_snapshot,
+        path,
+        name=config.name,
+        data_dir=data_dir,
+        wal_dir=wal_dir,
+        initial_cluster=",".join(f"{config.name}={url}" for url in urls),
+        initial_cluster_token=config.initial_cluster_token,
+        initial_advertise_peer_urls=",".join(urls),
+    )
 
 
 async def download(config: NodeConfig, url: str, path: str) -> None:

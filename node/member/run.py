@@ -16,6 +16,7 @@ from math import inf
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.api.version import VERSION
+from esker.node.identity.advice import Advice
 from esker.node.identity.survey import Lookout
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.member.client_port import ClientPort
@@ -34,10 +35,15 @@ log = logging.getLogger("esker.member")
 _SWEEP_SECONDS = 0.05
 _PUBLISH_WAIT_SECONDS = 5.0
 _POLL_SECONDS = 0.25
-_COPY_ADVICE = "That takes a while for a large database. A failed transfer is logged, and retried"
-_LEADER_ADVICE = (
-    "This member serves no clients before it has been part of a quorum. Start the other members,"
-    " and check the warnings above for why they cannot connect"
+_FOR_A_COPY = Advice(
+    "a copy of the data from the leader",
+    "That takes a while for a large database. A failed transfer is logged, and retried",
+)
+_FOR_A_LEADER = Advice(
+    "a leader",
+    "This member serves no clients before it has been part of a quorum. Start any members that are"
+    " down, and check the log for why others cannot connect. If most have lost their data, run"
+    " `esker recover`",
 )
 
 
@@ -47,13 +53,15 @@ class RunningMember:
     `shutdown.fail(error)`.
 
     `port` accepts clients, using `tls`. For `publish(published)`, see
-    `node.membership.publish`. `tasks` run beside those of the features.
+    `node.membership.publish`. `tasks` run beside those of the features. `moved` is set if the
+    member is not at the peer URL in its member list.
     """
 
     parts: Parts
     wal: WalThread
     port: ClientPort
     waiting: Waiting
+    moved: Advice | None
     lookout: Lookout
     scaling: Scaling | None
     tls: Tls | None
@@ -180,13 +188,13 @@ class RunningMember:
             own = members.get(consensus.member_id)
             if own is None or not own.name or self.lookout.lacks_users():
                 return False
+            if self.moved and not consensus.leader:
+                return False
             return self._published.is_set() or now() >= deadline
 
         while not has_state():
-            if consensus.leader:
-                await self.waiting.report("a copy of the data from the leader", _COPY_ADVICE)
-            else:
-                await self.waiting.report("a leader", _LEADER_ADVICE)
+            advice = _FOR_A_COPY if consensus.leader else self.moved or _FOR_A_LEADER
+            await self.waiting.report(advice)
             if self._published.is_set():
                 await asyncio.sleep(_POLL_SECONDS)
                 continue

@@ -15,6 +15,7 @@ from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.mvcc.watch.watcher import Limits
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import Opened, check_snapshot_file
+from esker.node.files.restore import revision_by_clock
 from esker.node.identity.directory import ReadExcerpt
 from esker.node.identity.spec import ReadSpec, read_spec
 from esker.node.identity.survey import PeerPorts
@@ -46,6 +47,7 @@ class Seams(NamedTuple):
 
     - `hit(name)`: called at each failpoint (`node.runtime.failpoint`).
     - `jitter(n)`: returns a random number below `n`.
+    - `clock_revision()`: reads the wall clock, for a recovery's revision bump.
     - `copy_state(backend)`: copies the database for a peer. Blocks.
     - `faults(path, snapshot)`: lists the problems with a received database. Blocks.
     - `record_times(times)`: a task that reads the wall clock and writes a file.
@@ -56,6 +58,7 @@ class Seams(NamedTuple):
     hit: Hit
     disk: Disk = OsDisk()
     jitter: Callable[[int], int] = random.SystemRandom().randrange
+    clock_revision: Callable[[], int] = revision_by_clock
     backend: type[LmdbBackend] = LmdbBackend
     excerpt: ReadExcerpt = Excerpt
     wal: type[Wal] = Wal

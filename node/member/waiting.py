@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from esker.node.config.settings import NodeConfig
+from esker.node.identity.advice import Advice
 from esker.node.net.tls import client_listener
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
@@ -25,17 +26,19 @@ ADVICE_SECONDS = 4.0
 REMINDER_SECONDS = 60.0
 
 
-OpenPort = Callable[[NodeConfig, Callable[[], str]], Awaitable[HttpServer]]
+OpenPort = Callable[[NodeConfig, Callable[[], Advice]], Awaitable[HttpServer]]
 
 
-async def open_waiting_port(config: NodeConfig, state: Callable[[], str]) -> HttpServer:
+async def open_waiting_port(config: NodeConfig, advice: Callable[[], Advice]) -> HttpServer:
     """Listen on the client and metrics URLs with a site that has no path to any RPC, because the
     member does not know the users yet. At the connection limit, the oldest client has to leave.
     """
     loop = asyncio.get_running_loop()
     budget = MemoryBudget(config.client_memory_bytes, loop.call_soon, loop.time)
     connections = Connections(connections_max(), budget, loop.time(), lambda: True)
-    site = Site(connections, Scheduler(loop.call_soon, loop.time), partial(while_waiting, state))
+    site = Site(
+        connections, Scheduler(loop.call_soon, loop.time), partial(while_waiting, config, advice)
+    )
     server = HttpServer(site, site)
     urls = config.client_urls + config.listen_metrics_urls
     await server.start(urls, client_listener(config, ("http/1.1", "h2")))
@@ -46,7 +49,7 @@ class Waiting:
     """One wait, from the first `report` to `end`. It may be for several things in turn.
 
     - `_since`: when it began, or None.
-    - `_advice_at`: when to log the advice for `_state`.
+    - `_advice_at`: when to log `_advice`. `_salvaged`: what followed its text the last time.
     """
 
     def __init__(self, config: NodeConfig, open_port: OpenPort) -> None:
@@ -54,26 +57,30 @@ class Waiting:
         self._open_port = open_port
         self._now = asyncio.get_running_loop().time
         self._since: float | None = None
-        self._state = ""
+        self._advice, self._salvaged = Advice(""), ""
         self._advice_at = 0.0
         self._port: HttpServer | None = None
 
-    async def report(self, state: str, advice: str, more: Callable[[], str] = str) -> None:
-        """Say that the member is still "waiting for `state`". Call this repeatedly.
+    async def report(self, advice: Advice, salvage: Callable[[], str] = str) -> None:
+        """Say that the member is still waiting. Call this repeatedly.
 
-        Anyone can read `state`. Only the log gets `advice`, followed by `more()`, which may block.
-        Raises OSError if a client URL is in use.
+        `salvage()` continues the advice, and may block. Raises OSError if a client URL is in use.
         """
         now = self._now()
-        if self._since is None or state != self._state or not advice:
-            self._state, self._advice_at = state, now + ADVICE_SECONDS
+        if self._since is None or advice.state != self._advice.state or not advice.text:
+            self._advice_at, self._salvaged = now + ADVICE_SECONDS, ""
+        self._advice = advice
         if self._since is None:
             self._since = now
         if self._port is None and now >= self._since + PORT_SECONDS:
-            self._port = await self._open_port(self._config, lambda: self._state)
-        if advice and now >= self._advice_at:
+            self._port = await self._open_port(self._config, self._published)
+        if advice.text and now >= self._advice_at:
             self._advice_at = now + REMINDER_SECONDS
-            log.warning(f"waiting for {state}. {advice}{await asyncio.to_thread(more)}")
+            self._salvaged = await asyncio.to_thread(salvage)
+            log.warning(f"{advice.reason}. {advice.for_log}{self._salvaged}")
+
+    def _published(self) -> Advice:
+        return self._advice._replace(text=self._advice.text + self._salvaged)
 
     async def end(self) -> None:
         """Release the client URLs. Does nothing unless the member is waiting."""

@@ -133,15 +133,15 @@ class DamagedFiles:
     def _delete(self, number: int, *paths: str) -> bool:
         present = list(filter(self._disk.exists, (f"{path}.damaged-{number}" for path in paths)))
         for path in present:
-            _remove_tree(self._disk, path)
+            remove_tree(self._disk, path)
             self._disk.sync_dir(os.path.dirname(path))
         return bool(present)
 
 
-def _remove_tree(disk: Disk, path: str) -> None:
+def remove_tree(disk: Disk, path: str) -> None:
     try:
         for name in disk.list(path):
-            _remove_tree(disk, f"{path}/{name}")
+            remove_tree(disk, f"{path}/{name}")
         disk.remove_dir(path)
     except NotADirectoryError:
         disk.remove(path)

@@ -4,7 +4,7 @@ One number covers everything that members exchange: messages, calls, log entries
 `tests/unit/formats.txt` records the version in which each of them appeared.
 """
 
-PROTOCOL_VERSION = 4
+PROTOCOL_VERSION = 5
 """The newest version that this build speaks."""
 OLDEST_PEER_VERSION = 3
 """The oldest version that a peer may speak. It must include the previous release."""

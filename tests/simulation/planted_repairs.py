@@ -101,7 +101,7 @@ _OPERATOR = (
     bug(
         "founds-without-listening",
         "rule 2: a member that lists only itself founds a cluster immediately",
-        ("node.identity.decide:_has_listened", "not flags.listens or", "True or"),
+        ("node.identity.decide:_has_listened", "not listens or", "True or"),
     ),
     bug(
         "twin-keeps-running",

@@ -374,6 +374,7 @@ class SimMember:
             disk=disk,
             wal=cluster.wal_files,
             jitter=random.randrange,
+            clock_revision=cluster.clock_revision,
             backend=backend,
             excerpt=backend,
             wal_thread=wal_thread,
@@ -433,6 +434,7 @@ class SimCluster:
         )
         self.sync_seconds: Callable[[], float] = lambda: 0.002
         self.commit_seconds: Callable[[], float] = lambda: 0.005
+        self.clock_revision: Callable[[], int] = lambda: 10**12 + int(50_000 * loop.time())
         self.watch_limits: Limits = random.choice((Limits(), _SMALL_LIMITS, _SMALL_LIMITS))
         self.members: dict[str, SimMember] = {}
         self.specs: dict[str, object] = {}

@@ -108,6 +108,22 @@ class Site:
         root.names[target] = root.names.pop(source)
         root.sync()
 
+    def list_peers(self, names: str, listed: str) -> None:
+        peers = ",".join(f"{name}={peer_url(name)}" for name in listed.split())
+        for member in self.each(names):
+            member.settings.append(f"--initial-cluster={peers}")
+
+    def move(self, names: str, listed: str) -> str:
+        """Move stopped members, m1 to the host x1 and so on. Return the hosts of all `listed`."""
+        hosts = {name: f"x{name[1]}" if name in names else name for name in listed.split()}
+        peers = ",".join(f"{name}={peer_url(host)}" for name, host in hosts.items())
+        for name, host in hosts.items():
+            if host != name:
+                self.install(host)
+                self.copy(name, host)
+            self[host].settings += [f"--name={name}", f"--initial-cluster={peers}"]
+        return " ".join(hosts.values())
+
     def unseal(self, names: str) -> None:
         for member in self.each(names):
             member.disk.remove(f"/{member.name}/member/DIVERGED")

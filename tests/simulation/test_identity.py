@@ -15,7 +15,7 @@ from tests.simulation.scenario import is_sealed, until
 from tests.simulation.sim_cluster import TOKEN, Volume
 from tests.simulation.sim_files import give_etcd_files, restore
 from tests.simulation.sim_network import peer_url
-from tests.simulation.site import FORCE, THREE, Site, scenario, value_in
+from tests.simulation.site import FORCE, THREE, Site, recover, scenario, value_in
 
 pytestmark = pytest.mark.gate
 
@@ -180,6 +180,110 @@ async def test_one_of_two_clusters_with_the_same_id_and_address_stops(site: Site
     site.start("m2 m3")
     await until(lambda: is_sealed(site["m1"]))
     await site.put("m2 m3", "new")
+
+
+# -- separate clusters that list each other
+
+
+async def ran_alone(site: Site, how: str) -> None:
+    """Each of three stopped members has been a cluster of its own, and now lists all three."""
+    if how == "forced":
+        await site.found("b1")
+        await site.kill("b1")
+    for name in THREE.split():
+        if how == "forced":
+            site.install(name)
+            site.copy("b1", name)
+            site.start(name, FORCE)
+        else:
+            await site.found(name, f"--initial-cluster-token={name if how == 'tokens' else TOKEN}")
+        await site.put(name, name)
+        await site.kill(name)
+        site.list_peers(name, THREE)
+
+
+@pytest.mark.parametrize("gap", [0, 0.3, 1.1, 1.3, 5])
+@pytest.mark.parametrize("how", ["founded", "tokens", "forced"])
+@scenario
+async def test_lone_members_that_list_each_other_never_serve_together(
+    site: Site, how: str, gap: float
+) -> None:
+    await ran_alone(site, how)
+    served = set()
+    for step in range(1500):
+        for number, member in enumerate(site.each(THREE)):
+            if step == round(100 * gap * number):
+                site.start(member.name)
+            served |= {member.name} if member.listening else set()
+        await asyncio.sleep(0.01)
+    (winner,) = served
+    assert winner == "m1" or gap < 2
+    await site.stay(THREE.replace(winner, ""), Row.SEALED)
+    await recover(site[winner], THREE.replace(winner, ""))
+    await site.whole(THREE, winner)
+
+
+@scenario
+async def test_lone_members_that_meet_later_leave_one(site: Site) -> None:
+    await ran_alone(site, "founded")
+    site.cut("m1 m2", "m2 m3")
+    site.start(THREE)
+    await until(lambda: all(member.listening for member in site.each(THREE)))
+    site.cluster.network.heal()
+    await asyncio.sleep(8)
+    assert sum(member.serving for member in site.each(THREE)) == 1
+
+
+@scenario
+async def test_members_that_are_forced_together_never_serve_together(site: Site) -> None:
+    await site.found()
+    await site.kill(THREE)
+    site.start(THREE, FORCE)
+    for _ in range(1000):
+        assert sum(member.listening for member in site.each(THREE)) <= 1
+        await asyncio.sleep(0.01)
+    assert any(member.listening for member in site.each(THREE))
+
+
+@scenario
+async def test_members_that_were_restored_alone_and_list_each_other_wait(site: Site) -> None:
+    await site.found("b1")
+    snapshot = await site.snapshot("b1")
+    site.install(THREE)
+    for member in site.each(THREE):
+        await restore(member, snapshot, [member.name])
+    site.start(THREE)
+    await site.stay(THREE, Row.MISSING_PEERS)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("kept", ["m1", "m1 m3"], ids=["has keys", "is larger"])
+@scenario
+async def test_a_starting_cluster_does_not_yield_to_a_lesser_one(
+    site: Site, kept: str, seed: int
+) -> None:
+    await site.found(kept)
+    site.install("m2")
+    site.start("m2")
+    await site.whole("m2", "")
+    await site.kill(f"{kept} m2")
+    site.list_peers(f"{kept} m2", f"{kept} m2")
+    site.start("m2")
+    await site.whole("m2", "")
+    site.start(kept)
+    await site.stay("m2", Row.SEALED)
+    await site.whole(kept, "old")
+
+
+@scenario
+async def test_a_member_that_is_listed_but_lists_nobody_is_left_alone(site: Site) -> None:
+    await site.found("m1")
+    await site.found("m2")
+    await site.kill("m1")
+    site.list_peers("m1", "m1 m2")
+    site.start("m1")
+    await asyncio.sleep(10)
+    assert all(member.listening for member in site.each("m1 m2"))
 
 
 # -- one member's files

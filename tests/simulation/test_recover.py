@@ -4,17 +4,31 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext, suppress
+from functools import partial
 
 import pytest
 
+from esker.mvcc.store import Store
 from esker.node.apply.members import ChangeKind
+from esker.node.files.restore import SAFE_BUMP
 from esker.node.identity.decide import Row
 from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Recovery, RecoveryError
 from esker.node.runtime.failpoint import RECOVERY_FAILPOINTS
-from esker.protocol.messages import Member
+from esker.protocol.messages import (
+    AlarmAction,
+    AlarmRequest,
+    AlarmType,
+    Compare,
+    CompareTarget,
+    Member,
+    PutRequest,
+    RequestOp,
+    TxnRequest,
+)
 from tests.simulation.scenario import is_sealed, until
 from tests.simulation.sim_backend import StateFile
+from tests.simulation.sim_cluster import SimMember
 from tests.simulation.sim_discovery import SimDiscovery
 from tests.simulation.sim_network import peer_url
 from tests.simulation.site import FORCE, THREE, Site, recover, scenario, value_in
@@ -229,6 +243,80 @@ async def test_an_unapplied_membership_change_is_dropped(site: Site) -> None:
     await site.whole(leader.name, "new")
 
 
+# -- revisions
+
+
+def store_of(member: SimMember) -> Store:
+    return member.parts.replica.store
+
+
+@pytest.mark.parametrize("how", ["recover", "recover --snapshot", "force"])
+@scenario
+async def test_revisions_that_a_survivor_has_missed_are_not_issued_again(
+    site: Site, how: str
+) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.kill("m1")
+    for _ in range(5):
+        await site.put("m2 m3", "lost")
+    seen = max(store_of(member).current_rev for member in site.each("m2 m3"))
+    await site.wipe("m2 m3")
+    await go_alone(site, "m1", how, snapshot)
+    assert store_of(site["m1"]).compact_rev > seen
+    await site.grow("m1", "m2")
+    await site.kill("m1 m2")
+    site.start("m1 m2")
+    await site.whole("m1 m2", "old")
+    assert store_of(site["m2"]).current_rev == store_of(site["m1"]).current_rev > seen
+
+
+@scenario
+async def test_the_log_is_applied_before_the_bump(site: Site) -> None:
+    """The last entries are only in the WAL, and one compares the revision of another."""
+    await site.found()
+    leader = site.cluster.leader
+    others = " ".join(name for name in THREE.split() if name != leader.name)
+    revision = store_of(leader).current_rev + 1
+    site.cut(leader.name, others)
+    is_first = Compare(target=CompareTarget.MOD, key=b"k", mod_revision=revision)
+    second = RequestOp(request_put=PutRequest(b"k", b"second"))
+    for request in (PutRequest(b"k", b"first"), TxnRequest([is_first], [second])):
+        leader.spawn(partial(leader.parts.consensus.ask, request), print)
+    await site.wipe(others)
+    await recover(leader, others)
+    await site.whole(leader.name, "second")
+    assert store_of(leader).range(b"k").kvs[0].mod_revision == revision + 1
+
+
+@scenario
+async def test_a_chosen_history_passes_the_other_even_without_a_clock(site: Site) -> None:
+    site.cluster.clock_revision = lambda: 0
+    await site.found()
+    site.cut("m1", "m2 m3")
+    await asyncio.sleep(3)
+    await recover(site["m1"], "m2 m3")
+    await site.put("m1", "recovered")
+    await site.put("m2 m3", "old")
+    seen = store_of(site["m1"]).current_rev
+    site.cluster.network.heal()
+    await site.stay("m2 m3", Row.SEALED)
+    await recover(site["m2"], "m1")
+    await site.whole(THREE, "old")
+    assert store_of(site["m1"]).compact_rev > seen
+
+
+@scenario
+async def test_the_alarms_of_lost_members_end(site: Site) -> None:
+    await site.found()
+    alarm = AlarmRequest(AlarmAction.ACTIVATE, site["m2"].number, AlarmType.CORRUPT)
+    await site.call(THREE, lambda parts: parts.consensus.ask(alarm))
+    await site.wipe("m2 m3")
+    await recover(site["m1"], "m2 m3")
+    await site.put("m1", "new")
+    await site.whole("m1", "new")
+
+
 # -- crashes
 
 
@@ -247,6 +335,7 @@ async def recover_despite_crashes(site: Site, snapshot: StateFile | None) -> Non
             break
         await asyncio.sleep(3)
     await site.whole(THREE, "old" if snapshot else "new")
+    assert store_of(site["m3"]).compact_rev > SAFE_BUMP
     restarting.cancel()
 
 
@@ -301,6 +390,34 @@ async def test_an_interrupted_command_is_run_again(
         await asyncio.wait_for(recover(site["m1"], snapshot=snapshot), seconds)
     await asyncio.sleep(5)
     await recover_despite_crashes(site, snapshot)
+
+
+@scenario
+async def test_a_recovery_is_canceled_by_one_without_a_snapshot(site: Site) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.put(THREE, "new")
+    command = asyncio.create_task(recover(site["m1"], snapshot=snapshot))
+    await until(lambda: is_sealed(site["m1"]), 0.001)
+    command.cancel()
+    await site.stay(THREE, Row.SEALED)
+    await recover(site["m1"])
+    await site.whole(THREE, "new")
+
+
+@scenario
+async def test_a_member_whose_snapshot_has_vanished_keeps_running(site: Site) -> None:
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.put(THREE, "new")
+    command = asyncio.create_task(recover(site["m1"], snapshot=snapshot))
+    await until(lambda: is_sealed(site["m1"]), 0.001)
+    site["m1"].disk.erase("/m1/recovering")
+    with pytest.raises(RecoveryError, match="m1 has lost the restored snapshot"):
+        await asyncio.wait_for(command, 20)
+    await site.stay(THREE, Row.SEALED)
+    await recover(site["m1"])
+    await site.whole(THREE, "new")
 
 
 # -- the force flag
@@ -458,6 +575,20 @@ async def test_members_that_joined_after_the_snapshot_do_not_undo_a_restore(site
 
 
 # -- whom the plan includes
+
+
+@pytest.mark.parametrize("moved", ["m1 m2", THREE])
+@scenario
+async def test_members_that_have_moved_are_recovered_at_their_new_addresses(
+    site: Site, moved: str
+) -> None:
+    await site.found()
+    await site.kill(THREE)
+    hosts = site.move(moved, THREE)
+    site.start(hosts)
+    await asyncio.sleep(10)
+    assert await recover(site["x1"])
+    await site.whole(hosts, "old")
 
 
 @scenario

@@ -12,13 +12,14 @@
     authRoles        name                       EtcdRole (protobuf)
     members          member ID in hex           EtcdMember (JSON)
     eskerCluster     origin, past, ancestor     as in `node.apply.schema`
+    eskerCluster     quota                      likewise
     eskerQuotas      prefix                     PrefixQuotaRequest (protobuf)
 
 esker has the same tables, with differently encoded values (`node/apply/schema.py`,
 `mvcc/record.py`). Revisions and lease IDs are encoded identically.
 
-etcd ignores the last two buckets, but keeps them in its own snapshots. The quotas are only the
-limits: etcd may change the keys, so esker counts them again.
+etcd ignores the last two buckets, but keeps them in its own snapshots. The prefix quotas are only
+the limits: etcd may change the keys, so esker counts them again.
 
 A restore creates a new cluster with a new log. It needs the members only for their addresses, and
 all other rows are dropped.
@@ -57,6 +58,7 @@ from esker.node.apply.schema import (
     ORIGIN,
     PAST,
     PREFIX_QUOTAS,
+    QUOTA,
     alarm_key,
     alarm_of,
     id_key,
@@ -229,9 +231,9 @@ def _members_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
         yield id_key(number), _pack(Member(number, member.name, urls))
 
 
-def _ancestry(rows: Iterable[Row]) -> Iterator[Row]:
+def _cluster_rows(rows: Iterable[Row]) -> Iterator[Row]:
     """The rows are the same in both formats."""
-    yield from (row for row in rows if row[0] in (ANCESTOR, ORIGIN, PAST))
+    yield from (row for row in rows if row[0] in (ANCESTOR, ORIGIN, PAST, QUOTA))
 
 
 def _is_peer_url(url: str) -> bool:
@@ -248,7 +250,7 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH: _auth_from_etcd,
     AUTH_ROLES: _roles_from_etcd,
     AUTH_USERS: _users_from_etcd,
-    CLUSTER: _ancestry,
+    CLUSTER: _cluster_rows,
     KEY: _keys_from_etcd,
     LEASE: _leases_from_etcd,
     MEMBERS: _members_from_etcd,
@@ -345,7 +347,7 @@ TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH: _auth_to_etcd,
     AUTH_ROLES: _roles_to_etcd,
     AUTH_USERS: _users_to_etcd,
-    CLUSTER: _ancestry,
+    CLUSTER: _cluster_rows,
     KEY: _keys_to_etcd,
     LEASE: _leases_to_etcd,
     MEMBERS: _members_to_etcd,

@@ -7,6 +7,8 @@ from typing import NamedTuple
 from urllib.parse import parse_qs
 
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION, VERSION
+from esker.node.config.settings import NodeConfig
+from esker.node.identity.advice import Advice
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.server.health import Health
 from esker.node.server.http.request import Request
@@ -82,13 +84,26 @@ class Pages(NamedTuple):
         return NOT_FOUND if report is None else text(report.text, 200 if report.ok else 503)
 
 
-async def while_waiting(state: Callable[[], str], request: Request) -> Response:
-    """Serve probes for a member that is waiting for `state()`, and reject everything else."""
-    reason = f"this member is waiting for {state()}"
+async def while_waiting(
+    config: NodeConfig, current: Callable[[], Advice], request: Request
+) -> Response:
+    """Serve probes for a member that is waiting, and reject everything else.
+
+    `eskerctl doctor` reads /health (`esker.doctor.waiting`).
+    """
+    advice = current()
+    reason = f"this member is {advice.reason}"
+    lines = filter(None, (f"[-]cluster_state failed: {reason}", advice.text))
     return {
         "livez": text("ok\n"),
-        "readyz": text(f"[-]cluster_state failed: {reason}\n", 503),
-        "health": _health(reason),
+        "readyz": text("".join(f"{line}\n" for line in lines), 503),
+        "health": _health(
+            reason,
+            name=config.name,
+            peerURLs=config.own_peer_urls,
+            sealed=advice.is_sealed,
+            advice=advice.text,
+        ),
         "metrics": Response(200, _METRICS, _WAITING_METRICS),
         "version": json(_VERSIONS),
     }.get(
@@ -97,6 +112,6 @@ async def while_waiting(state: Callable[[], str], request: Request) -> Response:
     )
 
 
-def _health(reason: str) -> Response:
-    page = json({"health": "false" if reason else "true", "reason": reason})
+def _health(reason: str, **more: object) -> Response:
+    page = json({"health": "false" if reason else "true", "reason": reason, **more})
     return text(page.body.decode(), 503 if reason else 200)

@@ -48,7 +48,7 @@ def test_layout() -> None:
     hello = Hello(2, StreamKind.SNAPSHOT, 0xC, 1, 2, CHALLENGE)
     data = hello.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 1, 2))
-    assert data == b"ESKR\x00\x02\x02\x04" + ids + CHALLENGE
+    assert data == b"ESKR\x00\x02\x02\x05" + ids + CHALLENGE
     assert len(data) == HELLO_BYTES
     assert read_hello(data + b"more") == hello
     reply = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
