@@ -20,9 +20,12 @@ from esker.units import NO_QUOTA_BYTES
 _QUOTA_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 
 
-def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
+def read_page(
+    settings: Settings, endpoint: str, path: str, *, may_be_unavailable: bool = False
+) -> bytes:
     """GET a page such as /metrics over HTTP/1.1, and return its body. Raises Error.
 
+    With `may_be_unavailable`, the status 503 is no error.
     etcd with `--listen-client-http-urls` has no pages on its gRPC port.
     """
     address = settings.address_of(endpoint)
@@ -35,7 +38,8 @@ def read_page(settings: Settings, endpoint: str, path: str) -> bytes:
                 connection.sock = context.wrap_socket(connection.sock, server_hostname=address.host)
             connection.request("GET", path)
             response = connection.getresponse()
-            if response.status != http.client.OK:
+            is_expected = may_be_unavailable and response.status == http.client.SERVICE_UNAVAILABLE
+            if response.status != http.client.OK and not is_expected:
                 raise Error(f"HTTP status {response.status}")
             return response.read()
     except (OSError, http.client.HTTPException) as error:

@@ -7,9 +7,7 @@ Thresholds are those of cluster-configs/monitoring/rules.yml, which a test enfor
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from enum import Enum
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
 
 from esker import advice
 from esker.advice import (
@@ -17,7 +15,9 @@ from esker.advice import (
     HISTORY_MAX,
     Severity,
 )
+from esker.doctor import availability
 from esker.doctor.facts import Headroom, MemberFacts, headroom
+from esker.doctor.problems import Check, Members, Problem, count_of, endpoints_of
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
 from esker.quantile import quantile, since
 from esker.units import human_bytes, human_duration
@@ -31,53 +31,8 @@ BUSY_SECONDS_MIN = 2.0
 QUOTA_MAX = 8 << 30
 """etcd's recommended maximum. Above it, a member takes minutes to start."""
 
-Members = Sequence[MemberFacts]
 Samples = Sequence[tuple[MemberFacts, MemberFacts]]
 """Each member's earlier and current sample."""
-
-
-class Check(Enum):
-    """The checks, by the stable names that reports use."""
-
-    SEPARATE_CLUSTERS = "separate-clusters"
-    QUORUM_LOST = "quorum-lost"
-    MEMBER_DOWN = "member-down"
-    CONNECTION_LIMIT = "connection-limit"
-    MEMBER_WAITING = "member-waiting"
-    MEMBER_NOT_STARTED = "member-not-started"
-    REPAIRING = "repairing"
-    REPEATED_REPAIRS = "repeated-repairs"
-    NO_LEADER = "no-leader"
-    TWO_MEMBERS = "two-members"
-    LAG = "lag"
-    CORRUPTION = "corruption"
-    MIXED_VERSIONS = "mixed-versions"
-    FULL = "full"
-    NEARLY_FULL = "nearly-full"
-    FULL_SOON = "full-soon"
-    PREFIX_QUOTA = "prefix-quota"
-    FRAGMENTED = "fragmented"
-    HISTORY = "history"
-    COMPACTION_OFF = "compaction-off"
-    LARGE_QUOTA = "large-quota"
-    SLOW_DISK = "slow-disk"
-    NOT_COMPILED = "not-compiled"
-    CERTIFICATE = "certificate"
-    OPEN_PEER_PORT = "open-peer-port"
-
-
-class Problem(NamedTuple):
-    """A problem with its figures, what fixes it, and the endpoints of the affected members."""
-
-    check: Check
-    severity: Severity
-    what: str
-    solution: str
-    members: Sequence[str] = ()
-
-
-def _endpoints(members: Iterable[MemberFacts | Headroom]) -> list[str]:
-    return [member.endpoint for member in members]
 
 
 def _responding(before: Members, now: Members) -> Samples:
@@ -97,19 +52,19 @@ def examine(
     own_certificates: Mapping[str, float],
     unix_time: float,
     clusters: Sequence[Sequence[str]] = (),
+    unlisted: Members = (),
 ) -> list[Problem]:
     """Return the problems, most urgent first. `own_certificates` are eskerctl's, by flag.
     `clusters` has the endpoints that respond, grouped by the cluster that they belong to.
+    `unlisted` are the endpoints at which no member of the list was found.
     """
     samples = _responding(before, now)
     running = [member for _, member in samples]
     problems = [
-        *_separate(clusters),
-        *_availability(now),
-        *_connection_limits(now),
-        *_repairs(now),
+        *availability.examine(now, unlisted, clusters),
         *_corruption(running),
         *_space(running, headrooms(before, now)),
+        *_quotas(running),
         *_prefix_quotas(running),
         *_history(running),
         *_replicas(running),
@@ -118,132 +73,6 @@ def examine(
         *_certificates(now, own_certificates, unix_time),
     ]
     return sorted(problems, key=lambda problem: problem.severity.value)
-
-
-def _separate(clusters: Sequence[Sequence[str]]) -> Iterator[Problem]:
-    if len(clusters) > 1:
-        yield Problem(
-            Check.SEPARATE_CLUSTERS,
-            Severity.CRITICAL,
-            f"The endpoints belong to {len(clusters)} separate clusters, so a client sees different"
-            f" data on each: {'; '.join(', '.join(endpoints) for endpoints in clusters)}.",
-            "If they should be one, compare their keys and choose the one to keep. Stop the other"
-            " members, move their data directories away, and add them with `eskerctl member add`.",
-            [endpoint for endpoints in clusters for endpoint in endpoints],
-        )
-
-
-def _connection_limits(members: Members) -> Iterator[Problem]:
-    if crowded := [member for member in members if member.is_at_connection_limit]:
-        yield Problem(
-            Check.CONNECTION_LIMIT,
-            Severity.WARNING,
-            f"{_count(crowded)} running, but refusing new clients ({_reasons(crowded)}).",
-            "Look for a client that leaks connections, for example with `ss -tn` on that machine."
-            " If the load is legitimate, restart one member at a time with a higher LimitNOFILE=.",
-            _endpoints(crowded),
-        )
-
-
-def _repairs(members: Members) -> Iterator[Problem]:
-    if waiting := [member for member in members if member.is_waiting and not member.is_repairing]:
-        yield Problem(
-            Check.MEMBER_WAITING,
-            Severity.WARNING,
-            f"{_count(waiting)} running, but waiting, and serving no clients.",
-            "Read the log there: it says what is missing, and what to do.",
-            _endpoints(waiting),
-        )
-    if repairing := [member for member in members if member.is_repairing]:
-        yield Problem(
-            Check.REPAIRING,
-            Severity.ADVICE,
-            f"{_count(repairing)} being repaired, and will vote again once it has a copy.",
-            "Wait. If that takes long, check that the member is running, and read its log.",
-            _endpoints(repairing),
-        )
-    if repeated := [member for member in members if member.repairs > 1]:
-        yield Problem(
-            Check.REPEATED_REPAIRS,
-            Severity.ADVICE,
-            f"A member has needed {max(member.repairs for member in repeated)} repairs.",
-            "Check its disk and its memory. Its log has the reasons.",
-            _endpoints(repeated),
-        )
-
-
-def _availability(members: Members) -> Iterator[Problem]:
-    voters = [member for member in members if not member.is_learner]
-    up, quorum = sum(not member.is_silent for member in voters), len(voters) // 2 + 1
-    down = [member for member in members if member.is_silent and not member.is_repairing]
-    # A member that has a leader proves that there is a quorum, whatever can be reached from here.
-    if up < quorum and not any(member.leader for member in members):
-        yield Problem(
-            Check.QUORUM_LOST,
-            Severity.CRITICAL,
-            f"The cluster has lost quorum and rejects writes: {up} of {len(voters)} voting members"
-            f" respond, and it needs {quorum} ({_reasons(down)}).",
-            f"Start at least {quorum - up} of these members with its data, or restore the network."
-            " Membership cannot change without quorum. If they are gone for good, run `esker"
-            " recover` beside a survivor, or restore a backup. With etcd, restart one survivor with"
-            " --force-new-cluster.",
-            _endpoints(down),
-        )
-        return
-    is_esker = any(member.is_esker for member in members)
-    yield from _absent(down, spare=up - quorum, is_esker=is_esker)
-    if leaderless := [member for member in members if not member.error and not member.leader]:
-        yield Problem(
-            Check.NO_LEADER,
-            Severity.CRITICAL,
-            "Members without a leader are rejecting writes.",
-            "Check that they can reach the other members' peer URLs. Their logs say why they"
-            " cannot: look for a firewall, a rejected peer certificate or a stalled disk.",
-            _endpoints(leaderless),
-        )
-    if len(voters) == 2 and not any(member.is_repairing for member in members):
-        yield Problem(
-            Check.TWO_MEMBERS,
-            Severity.WARNING,
-            "A cluster with two voting members loses quorum if either fails.",
-            "Promote a learner: `eskerctl member promote`."
-            if len(members) > 2
-            else "Add a third member: `eskerctl member add`.",
-        )
-
-
-def _absent(down: Members, *, spare: int, is_esker: bool) -> Iterator[Problem]:
-    """Report the members that do not respond, in a cluster that has quorum."""
-    if failed := [member for member in down if member.started and not member.is_waiting]:
-        what = f"{_count(failed)} unreachable ({_reasons(failed)})."
-        repair = "repairs itself" if is_esker else "needs `member remove` and `member add`"
-        solution = f"Start what is down. A member that has lost its data {repair}."
-        if spare < 0:
-            what += " The cluster has a leader, so some of them are probably running."
-            solution = "Check that their client URLs work from here, or list others in --endpoints."
-        elif spare == 0 and not all(member.is_learner for member in failed):
-            what += " One more failure will stop all writes."
-        yield Problem(Check.MEMBER_DOWN, Severity.WARNING, what, solution, _endpoints(failed))
-    if unstarted := [member for member in down if not member.started]:
-        solution = (
-            "Start it with the settings that `member add` printed, or undo that with"
-            " `eskerctl member remove`. Unless it is a learner, it counts as a failed member."
-        )
-        yield Problem(
-            Check.MEMBER_NOT_STARTED,
-            Severity.ADVICE if all(each.is_learner for each in unstarted) else Severity.WARNING,
-            f"{_count(unstarted)} in the member list without ever having started.",
-            solution,
-            _endpoints(unstarted),
-        )
-
-
-def _count(members: Members) -> str:
-    return "A member is" if len(members) == 1 else f"{len(members)} members are"
-
-
-def _reasons(members: Members) -> str:
-    return "; ".join(dict.fromkeys(member.error for member in members))
 
 
 def _corruption(members: Members) -> Iterator[Problem]:
@@ -276,13 +105,15 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
         what = "The NOSPACE alarm is active. Writes are rejected"
         what += f": {_usage(limited[0])}." if limited else "."
         solution = _make_room((limited or members)[0])
-        yield Problem(Check.FULL, Severity.CRITICAL, what, solution, _endpoints(crowded))
+        yield Problem(Check.FULL, Severity.CRITICAL, what, solution, endpoints_of(crowded))
         return
     if nearly_full:
         what = f"The database is nearly full: {_usage(nearly_full[0])}."
         what += f" It {min(soon)[1].forecast}." if soon else ""
         solution = _make_room(nearly_full[0])
-        yield Problem(Check.NEARLY_FULL, Severity.CRITICAL, what, solution, _endpoints(nearly_full))
+        yield Problem(
+            Check.NEARLY_FULL, Severity.CRITICAL, what, solution, endpoints_of(nearly_full)
+        )
         return
     if soon:
         seconds, room, member = min(soon)
@@ -291,7 +122,7 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
             advice.forecast_severity(seconds),
             f"The database {room.forecast}.",
             _stop_growth(member, room),
-            _endpoints(each for _, each, _ in soon),
+            endpoints_of(each for _, each, _ in soon),
         )
     yield from _fragmented(members, crowded)
 
@@ -358,8 +189,25 @@ def _fragmented(members: Members, crowded: Members) -> Iterator[Problem]:
         Severity.WARNING if crowded else Severity.ADVICE,
         f"{free} of the {size} file is free" + (f", but {_usage(worst)}." if crowded else "."),
         solution,
-        _endpoints(sparse),
+        endpoints_of(sparse),
     )
+
+
+def _quotas(members: Members) -> Iterator[Problem]:
+    """The first member to reach its quota stops the writes of all."""
+    known = sorted((each for each in members if each.quota), key=lambda each: each.quota)
+    if known and (smallest := known[0].quota) < (largest := known[-1].quota):
+        solution = f"Restart each member with the same --quota-backend-bytes, such as {largest}."
+        if all(member.is_esker for member in members):
+            solution = f"Set one quota for all, as with `eskerctl quota {largest}`."
+        yield Problem(
+            Check.QUOTAS_DIFFER,
+            Severity.WARNING,
+            f"The members' quotas range from {human_bytes(smallest)} to {human_bytes(largest)}, and"
+            " the smallest can stop all writes.",
+            solution,
+            endpoints_of(each for each in known if each.quota < largest),
+        )
 
 
 def _prefix_quotas(members: Members) -> Iterator[Problem]:
@@ -392,7 +240,7 @@ def _history(members: Members) -> Iterator[Problem]:
     if hoarding:
         revisions, worst = max(hoarding)
         what = f"{revisions:,} revisions have accumulated since the last compaction."
-        affected = _endpoints(member for _, member in hoarding)
+        affected = endpoints_of(member for _, member in hoarding)
         yield Problem(Check.HISTORY, Severity.WARNING, what, _compact(worst), affected)
     elif off := [member for member in members if member.auto_compaction is False]:
         # A past compaction may have been a single one, as by `eskerctl space recover`.
@@ -402,7 +250,7 @@ def _history(members: Members) -> Iterator[Problem]:
             f"Auto-compaction is disabled on {len(off)} of {len(members)} members,"
             " so history can fill the database.",
             "Remove the --auto-compaction-* flags, unless a client such as Kubernetes compacts.",
-            _endpoints(off),
+            endpoints_of(off),
         )
     if large := [member for member in members if member.quota > QUOTA_MAX]:
         yield Problem(
@@ -410,19 +258,20 @@ def _history(members: Members) -> Iterator[Problem]:
             Severity.ADVICE,
             f"The {human_bytes(large[0].quota)} quota exceeds {human_bytes(QUOTA_MAX)}.",
             "A member with this much data is slow to start. Store less data in this cluster.",
-            _endpoints(large),
+            endpoints_of(large),
         )
 
 
 def _replicas(members: Members) -> Iterator[Problem]:
     newest = max((member.applied for member in members), default=0)
     if lagging := [each for each in members if each.leader and newest - each.applied > LAG_MAX]:
+        lag = newest - min(each.applied for each in lagging)
         yield Problem(
             Check.LAG,
             Severity.WARNING,
-            f"{_count(lagging)} up to {newest - min(m.applied for m in lagging):,} entries behind.",
+            f"{count_of(lagging)} up to {lag:,} entries behind.",
             "A member that has just started catches up. Otherwise check its CPU, disk and network.",
-            _endpoints(lagging),
+            endpoints_of(lagging),
         )
     if len(versions := sorted({member.version for member in members})) > 1:
         what = f"Members are running different versions: {', '.join(versions)}."
@@ -449,7 +298,7 @@ def _slow_disks(samples: Samples) -> Iterator[Problem]:
             what.format(seconds * 1e3),
             "Every write waits for an fsync. Put the WAL on a faster disk (--wal-dir), or move"
             " other workloads off this one.",
-            _endpoints(member for _, _, member in slow),
+            endpoints_of(member for _, _, member in slow),
         )
 
 
@@ -486,7 +335,7 @@ def _certificates(members: Members, own: Mapping[str, float], now: float) -> Ite
             solution = "Add a new CA to this file everywhere, then reissue the certificates."
         elif not is_esker:
             solution = "Renew it and replace the files. etcd reloads them for new connections."
-        affected = _endpoints(member for _, member in found)
+        affected = endpoints_of(member for _, member in found)
         yield _expiry(f"The certificate in --{flag}", min(found)[0], now, solution, affected)
     for flag, end in own.items():
         if end - now < WARNING_SECONDS:

@@ -21,6 +21,14 @@ class PrefixLimit(NamedTuple):
     limit: int
 
 
+class Wait(NamedTuple):
+    """What a member says that runs, but serves no clients. `reason` completes "it is ..."."""
+
+    reason: str
+    advice: str
+    is_sealed: bool = False
+
+
 class MemberFacts(NamedTuple):
     """One member's reported state. Sizes are in bytes. `error` is set if it did not respond.
 
@@ -36,7 +44,7 @@ class MemberFacts(NamedTuple):
     - `reclaimable`: the part of `in_use` that such a member compacts as soon as it needs the room.
     - `certificates`: expiry in Unix seconds, by the name of the flag that sets the file.
     - `repairs`, `is_repairing`: how often it was replaced, and whether it is catching up from that.
-    - `is_waiting`: it is running, but responds only to probes.
+    - `wait`: set if it is running, but responds only to probes.
     - `skipped`: the checks that could not be made, each with its reason.
     """
 
@@ -70,7 +78,7 @@ class MemberFacts(NamedTuple):
     certificates: Mapping[str, float] = MappingProxyType({})
     repairs: int = 0
     is_repairing: bool = False
-    is_waiting: bool = False
+    wait: Wait | None = None
     skipped: tuple[str, ...] = ()
 
     @property

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 
 from esker.advice import Severity
 from esker.client import AuthenticationFailed, BlockingClient, Error, Unimplemented, rpcs
-from esker.doctor.checks import Check, Problem
+from esker.doctor.problems import Check, Problem
 from esker.protocol.messages import AuthenticateRequest, Member
 from esker.raft.net.handshake import Hello
 from esker.raft.net.sockets import PeerUrl

@@ -20,17 +20,20 @@ from esker.client import (
     Compacted,
     Error,
     LoginRequired,
+    OutcomeUnknown,
     PermissionDenied,
+    Unavailable,
     Unreachable,
     UserNotFound,
     rpcs,
 )
-from esker.client.connection import WAITING
 from esker.client.probes import certificate_expiry, read_page, reported_quota
-from esker.doctor.checks import Problem, examine, headrooms
+from esker.doctor.checks import examine, headrooms
 from esker.doctor.facts import Headroom, MemberFacts, PrefixLimit
 from esker.doctor.locate import MemberUnreachable, locate
 from esker.doctor.peer_port import open_peer_ports
+from esker.doctor.problems import Problem
+from esker.doctor.waiting import explains_outage, read_health, with_waits
 from esker.node.net.tls_expiry import read_expiry
 from esker.protocol.messages import HashKVRequest, Member
 
@@ -54,20 +57,31 @@ class Diagnosis(NamedTuple):
 def diagnose(client: BlockingClient, seconds: float) -> Diagnosis:
     """Sample the cluster twice, `seconds` apart, and examine it.
 
-    Raises the client's errors if there is no member list, or if access is denied.
+    Raises the client's errors if no member responds, or if access is denied.
     """
     for _ in range(_ATTEMPTS):
-        members = _list_members(client)
-        first, second = _sample_twice(client, members, seconds)
-        if _list_members(client) == members:  # Otherwise a repair was just beginning or ending.
-            break
+        try:
+            members = _list_members(client)
+            first, second = _sample_twice(client, members, seconds)
+            if _list_members(client) == members:  # Otherwise a repair was just beginning or ending.
+                break
+        except (Unavailable, OutcomeUnknown):
+            if diagnosis := _diagnose_without_list(client):
+                return diagnosis
+            raise
     clusters = _clusters(client, members, second)
+    silent = [url for url in client.endpoints if not any(url in cluster for cluster in clusters)]
+    absent = [
+        url for m, each in zip(members, second, strict=True) if each.error for url in m.clientURLs
+    ]
+    second, unlisted = with_waits(members, second, read_health(client.settings, absent + silent))
     skipped, own = _skipped(second), {}
     if not any(member.error for member in second):
         skipped += [
-            f"{url}: no response, although all members respond. Is a member yet to be added?"
-            for url in client.endpoints
-            if not any(url in cluster for cluster in clusters)
+            f"{each.endpoint}: no response, although all members respond. Is it yet to be added, or"
+            " was it removed? If it has exited, the last line of its log says what to do"
+            for each in unlisted
+            if not each.wait
         ]
     try:
         own = _own_certificates(client)
@@ -76,11 +90,27 @@ def diagnose(client: BlockingClient, seconds: float) -> Diagnosis:
     compacted = (max(1, m.compact_revision) for m in second if m.compact_revision is not None)
     oldest = max(compacted, default=None)
     problems = examine(
-        first, second, own_certificates=own, unix_time=time.time(), clusters=clusters
+        first,
+        second,
+        own_certificates=own,
+        unix_time=time.time(),
+        clusters=clusters,
+        unlisted=unlisted,
     )
     problems += open_peer_ports(client, members)
     problems.sort(key=lambda problem: problem.severity.value)
     return Diagnosis(len(members), headrooms(first, second), problems, skipped, oldest)
+
+
+def _diagnose_without_list(client: BlockingClient) -> Diagnosis | None:
+    """Return None unless an endpoint says why it cannot list the members."""
+    pages = read_health(client.settings, client.endpoints)
+    if not explains_outage(pages):
+        return None
+    _, endpoints = with_waits([], [], pages)
+    problems = examine([], [], own_certificates={}, unix_time=time.time(), unlisted=endpoints)
+    skipped = ["all other checks, because no endpoint sends the member list"]
+    return Diagnosis(len(endpoints), [], problems, skipped, None)
 
 
 def _list_members(client: BlockingClient) -> list[Member]:
@@ -126,7 +156,7 @@ def _sample(client: BlockingClient, member: Member) -> MemberFacts:
     try:
         url, status = locate(client, member)
     except MemberUnreachable as error:
-        return facts._replace(error=error.reason, is_waiting=WAITING in error.reason)
+        return facts._replace(error=error.reason)
     facts = facts._replace(
         endpoint=url,
         sampled=time.monotonic(),

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 from esker.launcher import COMMAND, initial_cluster
 from tests.cluster import eskerctl
@@ -18,6 +20,24 @@ def says(member: Member, words: str) -> str:
     """Wait until the member logs `words`, and return the last such line."""
     wait_until(f"{member.name} says {words!r}", lambda: words in member.log())
     return [line for line in member.log().splitlines() if words in line][-1]
+
+
+def doctor_finds(check: str, *members: Member, words: str = "") -> dict[str, Any]:
+    """Wait until `doctor` reports this problem, with `words` in its solution, and return it."""
+    found: list[dict[str, Any]] = []
+
+    def is_reported() -> bool:
+        endpoints = ",".join(member.client_url for member in members)
+        done = eskerctl.run(
+            "doctor", "--seconds=0.1", "-w=json", "--command-timeout=1s", at=endpoints
+        )
+        problems = json.loads(done.out or "{}").get("problems", [])
+        found[:] = [p for p in problems if p["check"] == check and words in p["solution"]]
+        assert done.code == 1 or not found
+        return bool(found)
+
+    wait_until(f"doctor finds {check} with {words!r}", is_reported)
+    return found[0]
 
 
 def follow(line: str, start: str, at: Member | None = None) -> str:

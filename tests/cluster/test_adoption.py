@@ -15,13 +15,22 @@ from urllib.request import Request, urlopen
 import pytest
 
 from esker.launcher import COMMAND, initial_cluster
+from esker.node.files.restore import SAFE_BUMP
 from esker.node.runtime.failpoint import ADOPTION_FAILPOINTS, EXIT_CODE
 from tests.cluster.backups import ModelWriter, restore_into, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, ON_REFERENCE, Programs, needs_etcd, started
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-from tests.cluster.operating import follow, newcomer, recover, save, says, use_settings
+from tests.cluster.operating import (
+    doctor_finds,
+    follow,
+    newcomer,
+    recover,
+    save,
+    says,
+    use_settings,
+)
 
 pytestmark = [pytest.mark.timeout(240), needs_etcd]
 on_each_etcd = pytest.mark.parametrize("etcd", [pytest.param(ANY_ETCD, id="etcd"), ON_REFERENCE])
@@ -337,6 +346,19 @@ def test_a_passwordless_user_stays_so(new_cluster: NewCluster, etcd: Programs) -
     assert "authentication failed" in run("get", "a", "--user=bob:unused", at=at).err
 
 
+def test_halfway_through_the_switch_the_advice_is_to_finish_it(new_cluster: NewCluster) -> None:
+    _, *switched = cluster = started(new_cluster(), ANY_ETCD)
+    switch(switched)
+    for member in switched:
+        doctor_finds("member-waiting", *cluster, words=f"{member.data_dir} has etcd's files")
+    doctor_finds("member-waiting", *cluster, words="n1 still runs etcd")
+    report = run("doctor", "--seconds=0.1", at=all_of(cluster)).out
+    assert not any(word in report for word in ("Start", "recover", "--force-new-cluster"))
+    for member in switched:
+        refused = recover(member, "--lost=n1", "--yes")
+        assert refused.returncode == 1 and "finish the switch" in refused.stderr
+
+
 def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) -> None:
     survivor, late, _ = cluster = started(new_cluster(), ANY_ETCD)
     late.flags["force-new-cluster"] = "true"
@@ -351,6 +373,7 @@ def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) ->
     survivor.flags["force-new-cluster"] = late.flags.pop("force-new-cluster")
     switch([survivor])
     survivor.wait_healthy()
+    assert survivor.client.revision() > SAFE_BUMP
     assert late.peer_url not in says(survivor, "To go back to etcd")
     switch([late])
     advice = says(late, "a place in a running cluster")

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
@@ -20,6 +21,7 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.logins import CHEAP, switch_on
 from tests.cluster.operating import (
+    doctor_finds,
     eventually,
     follow,
     has_writes,
@@ -185,7 +187,9 @@ def test_etcd_s_runbook_for_quorum_loss(filled: Cluster) -> None:
     survivor.wait_healthy()
     assert [int(each["ID"]) for each in survivor.client.members()] == [number]
     returning.start()
-    advice = says(returning, "may hold the only copy")
+    advice = doctor_finds("member-sealed", survivor, returning)["solution"]
+    assert advice.removesuffix(".") in says(returning, "may hold the only copy")
+    assert advice.removesuffix(".") in returning.client.send("GET", "/readyz")[1].decode()
 
     copy = Member("copy", returning.directory / "copy")
     shutil.copytree(returning.data_dir, copy.data_dir)
@@ -210,8 +214,45 @@ def test_a_member_that_has_moved_says_how_to_update_it(filled: Cluster) -> None:
     member.peer_url = f"http://127.0.0.1:{free_port()}"
     del member.flags["initial-cluster"]
     member.start()
-    follow(says(member, "If it has moved"), "eskerctl member update", via)
+    follow(doctor_finds("member-waiting", via)["solution"], "eskerctl member update")
     member.wait_healthy()
+
+
+def test_a_cluster_whose_addresses_have_all_changed_says_how_to_recover(filled: Cluster) -> None:
+    for member in filled:
+        member.stop()
+        member.peer_url, member.client_url = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    for member in filled:
+        member.flags["initial-cluster"] = initial_cluster(filled)
+        member.start()
+    assert (
+        "member update" not in doctor_finds("member-waiting", *filled, words="recover")["solution"]
+    )
+    assert any(recover(member, "--yes").returncode == 0 for member in filled)
+    wait_whole(filled)
+
+
+@pytest.mark.gate
+def test_doctor_passes_on_the_advice_if_all_members_wait(new_cluster: NewCluster) -> None:
+    *started, missing = cluster = new_cluster()
+    for member in started:
+        member.start()
+    found = doctor_finds("member-waiting", *cluster, words="n3 does not respond")
+    assert found["severity"] == "critical" and "other initial members" in found["what"]
+    assert doctor_finds("member-down", *cluster)["members"] == [missing.client_url]
+
+
+def test_doctor_needs_no_login_to_find_a_lost_quorum(new_cluster: NewCluster) -> None:
+    survivor, wiped, lost = cluster = new_cluster(**CHEAP).start()
+    switch_on(cluster)
+    lost.kill()
+    wiped.kill()
+    wiped.wipe()
+    wiped.start()
+    says(wiped, "`esker recover` beside n1")
+    done = eskerctl.run("doctor", "--user=root:unchecked", at=eskerctl.all_of(cluster))
+    assert done.code == 1 and "`esker recover` beside n1" in done.out
+    assert f"[no-leader]\n         Members: {survivor.client_url}\n" in done.out
 
 
 @pytest.mark.gate
@@ -226,7 +267,10 @@ def test_recover_asks_first_and_happens_once(filled: Cluster) -> None:
     declined = recover(survivor, "--lost=n3")
     assert declined.returncode == 1 and "n3: is lost" in declined.stdout
     assert not (survivor.data_dir / "member/DIVERGED").exists()
-    assert "[member-waiting]" in eskerctl.run("doctor", "--seconds=0.1", at=survivor.client_url).out
+    doctor_finds("member-waiting", survivor, words="`esker recover` beside n1")
+    assert doctor_finds("quorum-lost", survivor)["solution"].startswith(
+        f"Start {lost.client_url}. "
+    )
     assert recover(survivor, "--lost=n3", answer="yes\n").returncode == 0
     wait_until("it serves again", lambda: has_writes(survivor))
     assert "nothing to recover" in recover(survivor, "--lost=n3", "--yes").stdout
@@ -266,6 +310,89 @@ def test_recover_restores_only_its_own_snapshot(new_cluster: NewCluster) -> None
             assert "Restore" in stack.enter_context(runs[-1]).stdout.readline()
         assert "nothing has changed" in runs[0].communicate("yes\n")[1]
     assert member.client.get(b"after") and os.listdir(member.data_dir) == ["member"]
+
+
+def test_a_snapshot_that_is_foreign_or_open_needs_its_own_flag(new_cluster: NewCluster) -> None:
+    """The other cluster ran at the same address, with the same flags."""
+    (member,) = cluster = new_cluster(1, **CHEAP).start()
+    member.client.put(b"env", b"staging")
+    foreign = save(member).rename(member.directory / "foreign.db")
+    member.stop()
+    member.wipe()
+    cluster.start()
+    for key in (b"env", b"other"):
+        member.client.put(key, b"production")
+    own = save(member)
+    switch_on(cluster)
+
+    refused = recover(member, f"--snapshot={foreign}", "--yes")
+    assert refused.returncode == 1
+    assert refused.stderr.endswith("add --allow-other-cluster --allow-no-auth\n")
+    rows = [line.split() for line in refused.stdout.splitlines()[2:]]
+    assert rows == [
+        ["revision", "2", "3"],
+        ["keys", "1", "2"],
+        ["users", "0", "3"],
+        ["authentication", "off", "on"],
+    ]
+    assert recover(member, f"--snapshot={own}", "--yes").stderr.endswith("add --allow-no-auth\n")
+    assert "stopping" not in member.log() and os.listdir(member.data_dir) == ["member"]
+
+    flags = "--allow-other-cluster", "--allow-no-auth"
+    assert recover(member, f"--snapshot={foreign}", "--yes", *flags).returncode == 0
+    member.token = ""
+    wait_until("it has the other data", lambda: member.connect().get(b"env") == b"staging")
+
+
+def test_a_cluster_that_has_begun_again_takes_its_old_snapshot(new_cluster: NewCluster) -> None:
+    (member,) = cluster = new_cluster(1).start()
+    write(member, "")
+    snapshot = save(member)
+    member.stop()
+    member.wipe()
+    cluster.start()
+    assert recover(member, f"--snapshot={snapshot}", "--yes").returncode == 0
+    wait_until("it has the data", lambda: has_writes(member))
+
+
+@pytest.mark.parametrize("how", ["by hand", "recover", "recover, from before the quota"])
+def test_a_restore_keeps_the_quota(new_cluster: NewCluster, how: str) -> None:
+    (member,) = cluster = new_cluster(1, quota_backend_bytes=1 << 20).start()
+    snapshot = save(member)
+    eskerctl.ok("quota", "64MiB", at=member.client_url)
+    for number in range(4):
+        member.client.put(b"%d" % number, b"x" * 500_000)
+    if "before" not in how:
+        save(member)
+    if how == "by hand":
+        member.stop()
+        member.wipe()
+        restore(member, snapshot, member)
+    else:
+        assert recover(member, f"--snapshot={snapshot}", "--yes").returncode == 0
+    cluster.start()
+    assert int(member.client.status()["dbSizeQuota"]) == 64 << 20
+    assert member.client.put(b"one more", b"x" * 500_000)
+
+
+@pytest.mark.parametrize("line", ["Go ahead?", "Stopping n1", "Starting the new cluster"])
+def test_an_interrupted_restore_kills_no_member(filled: Cluster, line: str) -> None:
+    first, pipe = filled[0], subprocess.PIPE
+    command = recover_command(
+        first, f"--snapshot={save(first)}", *["--yes"] * (line != "Go ahead?")
+    )
+    first.client.put(b"after", b"the snapshot")
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
+        printed = ""
+        while line not in printed:
+            printed += (character := process.stdout.read(1))
+            assert character, printed
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == 1 and "interrupted" in process.stderr.read()
+    wait_until("it has ended", lambda: recover(first, "--yes").returncode == 0, 60)
+    wait_whole(filled)
+    assert first.client.get(b"after") or line == "Starting the new cluster"
+    assert os.listdir(first.data_dir) == ["member"]
 
 
 def test_settings_of_the_last_release_name_their_replacement(new_cluster: NewCluster) -> None:

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import yaml
 
-from esker.advice import FULL_SOON_SECONDS
+from esker.advice import FULL_SOON_SECONDS, Severity
 from esker.doctor import checks
-from esker.doctor.checks import Check, Problem, Severity
-from esker.doctor.facts import MemberFacts, PrefixLimit, headroom
+from esker.doctor.facts import MemberFacts, PrefixLimit, Wait, headroom
+from esker.doctor.problems import Check, Problem
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS
 from esker.protocol.status import connection_limit
 
@@ -82,6 +82,20 @@ def test_harmless_states_are_not_reported(changed: dict[str, Any]) -> None:
         ({"leader": 0, "applied": 1}, "no-leader", CRITICAL, "peer URLs"),
         ({"applied": 1000}, "lag", WARNING, "4,000 entries behind"),
         ({"hash": 2}, "corruption", CRITICAL, "different data"),
+        ({"quota": GIB}, "quotas-differ", WARNING, "`eskerctl quota 2147483648`"),
+        ({"quota": GIB, **ETCD}, "quotas-differ", WARNING, "--quota-backend-bytes"),
+        (
+            {"error": "waiting", "wait": Wait("waiting", "Do it")},
+            "member-waiting",
+            WARNING,
+            "Do it",
+        ),
+        (
+            {"error": "waiting", "wait": Wait("sealed", "X", True)},
+            "member-sealed",
+            CRITICAL,
+            "sealed",
+        ),
         ({"version": "3.5.0"}, "mixed-versions", ADVICE, "3.5.0, 3.6.0"),
         ({"auto_compaction": False, "compact_revision": 4000}, "compaction-off", ADVICE, "1 of 3"),
         ({"certificates": {"cert-file": -3 * DAY}}, "certificate", CRITICAL, "expired 3 days ago"),
@@ -101,6 +115,17 @@ def test_a_member_at_its_connection_limit_is_not_down(count: int) -> None:
     (found,) = examine(*[crowded] * count, *three()[count:])
     assert (found.check.value, found.members) == ("connection-limit", ["a"] * count)
     assert "106" in found.what and "LimitNOFILE=" in found.solution
+
+
+def test_members_that_wait_are_not_to_be_started() -> None:
+    waiting = MemberFacts("b", error="waiting", wait=Wait("waiting for the switch", "Switch n1"))
+    found = examine(HEALTHY._replace(leader=0, **ETCD), waiting, waiting._replace(endpoint="c"))
+    assert [(each.check.value, each.members) for each in found] == [
+        ("member-waiting", ["b", "c"]),
+        ("quorum-lost", ["b", "c"]),
+    ]
+    solutions = " ".join(each.solution for each in found)
+    assert not any(word in solutions for word in ("Start", "recover", "--force-new-cluster"))
 
 
 def test_a_repair_in_progress_needs_no_operator() -> None:
@@ -178,6 +203,8 @@ def test_without_quorum_members_cannot_be_replaced() -> None:
     learner = HEALTHY._replace(leader=0, is_learner=True)
     (found,) = examine(HEALTHY._replace(leader=0), learner, learner, DOWN, DOWN)
     assert (found.check, found.severity) == (Check.QUORUM_LOST, CRITICAL)
+    assert "`esker recover`" in found.solution
+    (found,) = examine(HEALTHY._replace(leader=0, **ETCD), DOWN, DOWN)
     assert "--force-new-cluster" in found.solution
     assert "replace" not in found.solution
 

@@ -54,7 +54,7 @@ def test_layout() -> None:
     reply = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
     data = reply.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 2))
-    assert data == b"ESKR\x00\x02\x00\x04" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
+    assert data == b"ESKR\x00\x02\x00\x05" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
     assert read_hello_reply(data) == reply
     confirmation = Confirmation(RESPONSE, b"them")
     assert confirmation.pack() == RESPONSE + b"\0\0\0\x04them"
