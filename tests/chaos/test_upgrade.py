@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,12 +13,13 @@ import pytest
 
 from esker.raft.core.versions import PROTOCOL_VERSION
 from tests import baseline
+from tests.baseline.release import check_out
 from tests.chaos.history import History
 from tests.chaos.load import Addresses, Load
 from tests.chaos.run import complaints, settle
 from tests.chaos.verdict import judge
 from tests.cluster.eskerctl import environment, ok
-from tests.cluster.harness import ROOT, Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member, wait_until
 from tests.cluster.logins import switch_on
 from tests.cluster.operating import add, eventually, newcomer
 from tests.cluster.storage_faults import all_vote
@@ -40,19 +40,7 @@ FLAGS = {
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The environment in which a member runs the previous release."""
-    directory = tmp_path_factory.mktemp("previous-release")
-    archive = directory / "source.tar"
-    command = ["git", "archive", f"--output={archive}", baseline.COMMIT]
-    try:
-        subprocess.run([*command, "esker", "raft", "mvcc", "node"], cwd=ROOT, check=True)
-    except (FileNotFoundError, subprocess.CalledProcessError):
-        pytest.skip(f"commit {baseline.COMMIT[:7]} is not in the git history")
-    with tarfile.open(archive) as source:
-        source.extractall(directory)
-    variables = {"PYTHONPATH": str(directory)}
-    where = [sys.executable, "-P", "-c", "import esker.node; print(esker.node.__file__)"]
-    assert str(directory) in subprocess.check_output(where, env=environment(**variables), text=True)
-    return variables
+    return check_out(tmp_path_factory.mktemp("previous-release"))
 
 
 @pytest.fixture
