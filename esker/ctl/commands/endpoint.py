@@ -137,7 +137,6 @@ def _status_fields(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[Field
         yield "Leader", response.leader
         yield "IsLearner", response.isLearner
         yield "RaftIndex", response.raftIndex
-        yield "RaftTerm", response.raftTerm
         yield "RaftAppliedIndex", response.raftAppliedIndex
         yield "Errors", Bare(f"[{' '.join(response.errors)}]")
         yield "Endpoint", target
