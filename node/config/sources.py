@@ -16,7 +16,6 @@ from collections.abc import Callable, Mapping, Sequence
 from esker.node.config import values
 from esker.node.config.etcd_flags import UNUSED, canonical, expand, is_boolean
 
-_FENCE_VARIABLES = ("ESKER_FENCE", "ESKER_ROSTER", "ESKER_VOTERS", "ESKER_VOTERS_FILE")
 _TLS_KEYS = {
     "cert-file",
     "key-file",
@@ -141,11 +140,6 @@ def read_environment(raw: RawSettings, environment: Mapping[str, str]) -> None:
     when a Service is named etcd.
     """
     for variable in sorted(environment):
-        if variable in _FENCE_VARIABLES:
-            raw.errors.append(
-                f"{variable} is no longer used. Remove it from the pod, or upgrade the Helm chart"
-                " together with the image. Afterwards, delete the ConfigMap NAME-fence"
-            )
         if not variable.startswith("ETCD_") or not environment[variable]:
             continue
         name = variable.removeprefix("ETCD_").lower().replace("_", "-")

@@ -13,16 +13,8 @@ from typing import NamedTuple
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import CHECK_VOLUMES, Directories
 from esker.node.identity.decide import Decision, Row, has_data
-from esker.node.identity.facts import (
-    RUNS_ETCD,
-    Cause,
-    Condition,
-    Description,
-    Files,
-    Flags,
-    Heard,
-    Urls,
-)
+from esker.node.identity.description import RunningEtcd, State, Urls, Waiting, is_damaged
+from esker.node.identity.facts import Cause, Condition, Files, Flags, Heard
 from esker.node.storage.damage import move_away_command
 from esker.protocol.messages import Member
 from esker.raft.wal.disk import Disk
@@ -187,14 +179,13 @@ def advise(
         # That cluster has not bumped its revision, so it reuses those that clients have seen here.
         command = shlex.join(["esker", "recover", "--lost", flags.name])
         give_up = f"run `{command}` beside a member of the other cluster"
-    is_damaged = files.condition is Condition.DAMAGED
+    has_damage = files.condition is Condition.DAMAGED
+    finding = f"{config.data_dir} is damaged" if has_damage else finding_of(config, files, decision)
     listed = ", ".join(sorted(frozenset().union(*flags.peers.values())))
     text = advice.text.format(
         data_dir=config.data_dir,
         unborn=f"{config.data_dir} has {_UNBORN.get(files.condition)}",
-        finding=f"{config.data_dir} is damaged"
-        if is_damaged
-        else finding_of(config, files, decision),
+        finding=finding,
         seal=files.seal.finding if files.seal else "",
         check=_what_to_check(config, disk, is_empty=is_empty),
         cluster=name_of(home),
@@ -213,7 +204,7 @@ def advise(
         recover=_how_to_recover(flags, files, heard),
         without_etcd_peer=_without_etcd_peer(files.state, heard),
     )
-    has_salvage = is_damaged and "{finding}" in advice.text
+    has_salvage = has_damage and "{finding}" in advice.text
     return advice._replace(text=text, damage=files.finding if has_salvage else "")
 
 
@@ -226,7 +217,7 @@ _UNBORN = {
 
 def _how_to_recover(flags: Flags, files: Files, heard: Heard) -> str:
     """Name the member that has the most recent data, of those that respond."""
-    states = {each.name: each for each in heard.states if not each.is_damaged}
+    states: dict[str, State] = {each.name: each for each in heard.states if not is_damaged(each)}
     if files.condition is Condition.INTACT:
         states[flags.name] = files.state
     logs = {name: state.position.last for name, state in states.items() if has_data(state)}
@@ -235,7 +226,7 @@ def _how_to_recover(flags: Flags, files: Files, heard: Heard) -> str:
     return f"run `esker recover` beside {max(sorted(logs), key=lambda name: logs[name])}"
 
 
-def _without_etcd_peer(own: Description, heard: Heard) -> str:
+def _without_etcd_peer(own: State, heard: Heard) -> str:
     """Forcing gives up writes, so mention it only if the members that are left have no quorum."""
     present = {own.member, *(each.member for each in heard.states if each.etcd)}
     if own.is_quorum(present):
@@ -243,7 +234,7 @@ def _without_etcd_peer(own: Description, heard: Heard) -> str:
     return "and most are, restart the one with the most recent data with --force-new-cluster"
 
 
-def _how_to_join(flags: Flags, home: Description | None, row: Row, move: str) -> str:
+def _how_to_join(flags: Flags, home: State | None, row: Row, move: str) -> str:
     """`move` is the command that empties the data directory, unless it is empty."""
     if flags.is_listed:
         return (
@@ -282,7 +273,7 @@ def _what_to_check(config: NodeConfig, disk: Disk, *, is_empty: bool) -> str:
     return f"Its files are untouched. {CHECK_VOLUMES}."
 
 
-def advise_if_moved(flags: Flags, own: Description) -> Advice | None:
+def advise_if_moved(flags: Flags, own: State) -> Advice | None:
     """What a member that runs at a new peer URL needs, since its peers reply to the old one."""
     seat = own.get(own.member)
     if seat is None or flags.urls.intersection(seat.peerURLs):
@@ -303,7 +294,7 @@ def advise_if_moved(flags: Flags, own: Description) -> Advice | None:
     )
 
 
-def _update_command(flags: Flags, own: Description) -> str:
+def _update_command(flags: Flags, own: State) -> str:
     return f"eskerctl member update {own.member:x} --peer-urls={','.join(sorted(flags.urls))}"
 
 
@@ -331,7 +322,7 @@ def _member(member: Member) -> str:
     return f"member {member.ID:x} ({member.name or 'unstarted'} at {member.peerURLs[0]})"
 
 
-def name_of(cluster: Description | None) -> str:
+def name_of(cluster: State | None) -> str:
     """A decision that names no cluster is about etcd, which does not describe itself."""
     if cluster is None:
         return "an etcd cluster"
@@ -352,7 +343,9 @@ def _why_missing(
             f" `{_update_command(flags, files.state)}`"
         )
     seat = files.state.member_at(urls)
-    if seat and any(each.etcd == RUNS_ETCD and each.member == seat.ID for each in heard.states):
+    if seat and any(
+        isinstance(each, RunningEtcd) and each.member == seat.ID for each in heard.states
+    ):
         return f"{name} still runs etcd"
     if urls and state is None:
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
@@ -362,6 +355,6 @@ def _why_missing(
         return f"{name} lists this member, but has the data of a separate cluster"
     if files.state.etcd:
         return f"{name} runs esker, but without its files from etcd (see its log)"
-    if state and state.founds:
+    if isinstance(state, Waiting) and state.founds:
         return f"{name} has another list, name or token"
     return f"{name} has or had other files (see its log)"

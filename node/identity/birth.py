@@ -26,8 +26,9 @@ from esker.node.files.bootstrap import (
 )
 from esker.node.files.restore import bumped
 from esker.node.identity.decide import Decision, Row, has_data
+from esker.node.identity.description import Order
 from esker.node.identity.directory import DataDirectory, staged_paths
-from esker.node.identity.facts import Cause, Condition, Flags, Order, Seal
+from esker.node.identity.facts import Cause, Condition, Flags, Seal
 from esker.protocol.messages import QuotaAction, QuotaRequest
 from esker.raft.core.types import Entry, EntryType, Snapshot
 from esker.raft.driver.state_machine import CommittedEntry

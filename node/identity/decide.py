@@ -10,18 +10,23 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from esker.node.apply.lineage import conflict
+from esker.node.identity.description import (
+    Description,
+    Running,
+    RunningEtcd,
+    State,
+    Urls,
+    Waiting,
+    is_damaged,
+    sealed_for,
+)
 from esker.node.identity.facts import (
-    RUNS_ETCD,
     Cluster,
     Condition,
-    Description,
     Files,
     Flags,
     Heard,
-    Urls,
     are_different_tokens,
     by_name,
 )
@@ -123,20 +128,24 @@ def decide(flags: Flags, files: Files, heard: Heard) -> Decision:
     return decision
 
 
-def has_data(state: Description) -> bool:
+def has_data(state: State) -> bool:
     """Whether these files list their own member, and could become a cluster of their own."""
-    is_listed = any(state.member == each.ID for each in state.listed)
+    is_listed = any(state.member == each.ID for each in state.members)
     return is_listed and bool(state.index or state.etcd)
 
 
-def is_founder(flags: Flags, own: Description) -> bool:
+def is_founder(flags: Flags, own: State) -> bool:
     """Whether a member with these unborn files may be the one that gives birth."""
     if own.cluster:
         return any(own.member == each.ID for each in own.voters)
     return flags.may_found and not flags.had_files
 
 
-def _has_listened(flags: Flags, own: Description, heard: Heard) -> bool:
+def _has_leader(state: State) -> bool:
+    return isinstance(state, Running) and state.has_leader
+
+
+def _has_listened(flags: Flags, own: State, heard: Heard) -> bool:
     """Even on loopback, a lone voter with peers in its flags must give them time to respond."""
     listens = flags.listens or (own.is_lone_voter and bool(flags.peers))
     return not listens or heard.seconds >= LISTEN_SECONDS
@@ -149,7 +158,7 @@ def _is_listed(flags: Flags, cluster: Cluster) -> bool:
     return any(urls & cluster.heard_at for urls in flags.peers.values())
 
 
-def concerns(flags: Flags, own: Description, cluster: Cluster) -> bool:
+def concerns(flags: Flags, own: State, cluster: Cluster) -> bool:
     """A seat alone proves nothing: a cluster may list a dead member whose address was reused."""
     theirs = cluster.state
     if _is_listed(flags, cluster) or own.is_kin(theirs):
@@ -161,13 +170,13 @@ def concerns(flags: Flags, own: Description, cluster: Cluster) -> bool:
     return is_named and not are_different_tokens(own.token or flags.token, theirs.token)
 
 
-def _has_agreed(files: Files, theirs: Description) -> bool:
+def _has_agreed(files: Files, theirs: State) -> bool:
     """Whether the operator has given up these files for that cluster."""
     agreed = files.seal.origin if files.seal else 0
     return agreed != 0 and agreed in (theirs.origin, *theirs.past.origins)
 
 
-def _succeeds(flags: Flags, files: Files, theirs: Description) -> bool:
+def _succeeds(flags: Flags, files: Files, theirs: State) -> bool:
     """A cluster that has left all the old addresses is a separate one by now."""
     own = files.state
     urls = own.urls or flags.urls.union(*flags.peers.values())  # A WAL has no member list.
@@ -175,11 +184,11 @@ def _succeeds(flags: Flags, files: Files, theirs: Description) -> bool:
     return replaces or _has_agreed(files, theirs)
 
 
-def _loses_nothing(files: Files, successor: Description) -> bool:
+def _loses_nothing(files: Files, successor: State) -> bool:
     return _has_agreed(files, successor) or successor.contains(files.state)
 
 
-def _is_own(flags: Flags, own: Description, cluster: Cluster) -> bool:
+def _is_own(flags: Flags, own: State, cluster: Cluster) -> bool:
     theirs = cluster.state
     if own.cluster:
         return own.is_same_cluster(theirs)
@@ -189,25 +198,25 @@ def _is_own(flags: Flags, own: Description, cluster: Cluster) -> bool:
     return bool(flags.peers) and (_is_listed(flags, cluster) or theirs.cluster == flags.cluster_id)
 
 
-def _forced(flags: Flags, own: Description, heard: Heard, home: Cluster | None) -> Decision:
+def _forced(flags: Flags, own: State, heard: Heard, home: Cluster | None) -> Decision:
     """A copy that is forced at another address takes nothing from its original."""
     if not has_data(own):
         return Decision(Row.FORCE_REFUSED)
     peers = [state for state in heard.states if own.is_same_cluster(state)]
-    running = {state.member for state in peers if state.members} - {own.member}
-    newest = max([own, *(state for state in peers if state.members)], key=lambda each: each.index)
+    running = [state for state in heard.running if own.is_same_cluster(state)]
+    newest = max([own, *running], key=lambda each: each.index)
+    has_quorum = newest.is_quorum({state.member for state in running} - {own.member})
     if home and own.member_at(flags.urls):
-        if newest.is_quorum(running) or own.etcd or not own.is_same_cluster(home.state):
+        if has_quorum or own.etcd or not own.is_same_cluster(home.state):
             return Decision(Row.FORCE_REFUSED, home)
         if home.has_leader:  # That may have been this member.
             is_certain = heard.seconds >= ELECTION_SECONDS
             return Decision(Row.FORCE_REFUSED if is_certain else Row.LISTENING, home)
     if own.etcd is None:
         return Decision(Row.FORCED)
-    progress = {state.member: state.etcd for state in peers if state.etcd}
-    if ahead := [number for number, each in progress.items() if each.last > own.etcd.last]:
-        is_running = progress[ahead[0]] == RUNS_ETCD
-        return Decision(Row.FORCE_REFUSED, seat=None if is_running else own.get(ahead[0]))
+    if ahead := [state for state in peers if state.etcd and state.etcd.last > own.etcd.last]:
+        is_running = isinstance(ahead[0], RunningEtcd)
+        return Decision(Row.FORCE_REFUSED, seat=None if is_running else own.get(ahead[0].member))
     if len(own.members) > 1 and heard.seconds < LISTEN_SECONDS:
         return Decision(Row.LISTENING)
     return Decision(Row.FORCED, floor=_etcd_term([own, *peers]))
@@ -216,18 +225,18 @@ def _forced(flags: Flags, own: Description, heard: Heard, home: Cluster | None) 
 # -- Files that are empty, damaged, removed or a peer's
 
 
-def _is_in_place(flags: Flags, own: Description) -> bool:
+def _is_in_place(flags: Flags, own: State) -> bool:
     seat = own.member_at(flags.urls)
     return seat is not None and own.member == seat.ID
 
 
-def _is_brought_here(flags: Flags, own: Description) -> bool:
+def _is_brought_here(flags: Flags, own: State) -> bool:
     """Whether these files have never run under this name or at this address."""
     member = own.get(own.member)
     return member is not None and member.name != flags.name and not _is_in_place(flags, own)
 
 
-def _is_unusable(flags: Flags, own: Description, home: Cluster | None) -> bool:
+def _is_unusable(flags: Flags, own: State, home: Cluster | None) -> bool:
     """Whether intact files are a peer's, or a lone voter's copy from before its cluster grew."""
     lists = [own, home.state] if home else [own]
     if _is_brought_here(flags, own) and any(each.member_at(flags.urls) for each in lists):
@@ -269,12 +278,12 @@ def _take_unused_seat(flags: Flags, heard: Heard, home: Cluster, seat: Member) -
         state.member: Position.furthest(state.position, state.floor)
         for state in sorted(heard.states, key=lambda each: each.position)
         if state.is_same_cluster(theirs) and theirs.get(state.member)
-        if not state.is_damaged and state.sealed_for is None
+        if not is_damaged(state) and sealed_for(state) is None
     }
 
     def is_new(member: Member) -> bool:
         state = heard.at(member.peerURLs)
-        return not theirs.has_started(member) and state is not None and not state.is_damaged
+        return not theirs.has_started(member) and state is not None and not is_damaged(state)
 
     others = [member for member in theirs.voters if seat.ID != member.ID]
     without_log = [member for member in others if member.ID not in logs]
@@ -293,7 +302,7 @@ def _take_unused_seat(flags: Flags, heard: Heard, home: Cluster, seat: Member) -
 # -- Files that are empty, restored or etcd's
 
 
-def _unborn(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Cluster]) -> Decision:
+def _unborn(flags: Flags, own: State, heard: Heard, clusters: Sequence[Cluster]) -> Decision:
     for cluster in clusters:
         theirs, seat = cluster.state, cluster.state.get(own.member)
         has_all = own.etcd is None or (theirs.adopted and own.etcd.last <= theirs.adopted)
@@ -317,21 +326,25 @@ def _unborn(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Clu
     }
     if missing := missing | _unlisted_peers(flags, own, heard):
         return Decision(Row.MISSING_PEERS, peers=missing)
-    states[flags.name] = own = replace(own, name=flags.name, is_founder=is_founder(flags, own))
-    founders = {name: state for name, state in states.items() if state and state.is_founder}
-    best = max(founders, key=lambda name: _rank_as_founder(founders[name]), default="")
+    waiting = {name: state for name, state in states.items() if isinstance(state, Waiting)}
+    ranks = {
+        name: _rank_as_founder(state, state.name)
+        for name, state in waiting.items()
+        if state.is_founder
+    }
+    if is_founder(flags, own):
+        ranks[flags.name] = _rank_as_founder(own, flags.name)
+    best = max(ranks, key=lambda name: ranks[name], default="")
     if best != flags.name:
         return Decision(Row.OTHER_FOUNDER, peers={best: peers[best]} if best else {})
     if not _has_listened(flags, own, heard):
         return Decision(Row.LISTENING)
-    return Decision(Row.NEW, floor=_etcd_term(list(filter(None, states.values()))))
+    return Decision(Row.NEW, floor=_etcd_term([own, *waiting.values()]))
 
 
-def _agrees(
-    flags: Flags, own: Description, name: str, urls: Urls, peer: Description | None
-) -> bool:
+def _agrees(flags: Flags, own: State, name: str, urls: Urls, peer: Description | None) -> bool:
     """Whether a peer is unborn too, with files that fit this member's."""
-    if peer is None or peer.members or peer.origin or peer.is_damaged:
+    if not isinstance(peer, Waiting) or peer.origin or peer.is_damaged:
         return False
     if peer.sealed_for is not None or bool(peer.etcd) != bool(own.etcd):
         return False
@@ -341,7 +354,7 @@ def _agrees(
     return (peer.founds, peer.name) == (flags.cluster_id, name)
 
 
-def _unlisted_peers(flags: Flags, own: Description, heard: Heard) -> dict[str, Urls]:
+def _unlisted_peers(flags: Flags, own: State, heard: Heard) -> dict[str, Urls]:
     """Whoever else keeps these files from giving birth."""
     if own.etcd and len(own.members) > 1:
         # Under etcd, a member works even if its URL in the member list is out of date.
@@ -354,28 +367,28 @@ def _unlisted_peers(flags: Flags, own: Description, heard: Heard) -> dict[str, U
             name: flags.peers[name]
             for name, state in states.items()
             if state and state.cluster not in (0, own.cluster) and state.lists(flags.urls)
-            if state.sealed_for is None and not own.member_at(flags.peers[name])
+            if sealed_for(state) is None and not own.member_at(flags.peers[name])
         }
     # The flags may list only this member, although its cluster has grown since.
     unlisted = heard.met.difference(flags.urls, *flags.peers.values())
     silent = {url: frozenset([url]) for url in sorted(unlisted) if not heard.at([url])}
     return silent | {
         state.name: frozenset()
-        for state in heard.states
-        if state.name not in flags.peers and state.cluster and not state.members
-        if state.seats and not are_different_tokens(flags.token, state.token)
+        for state in heard.waiting
+        if state.name not in flags.peers and state.cluster and state.members
+        if not are_different_tokens(flags.token, state.token)
     }
 
 
-def _rank_as_founder(state: Description) -> tuple[object, ...]:
+def _rank_as_founder(state: State, name: str) -> tuple[object, ...]:
     """The best data wins. etcd's most recent log has every acknowledged write, as in an election.
 
     A quorum would be enough for that, but two members could hear different ones.
     """
-    return state.etcd or (), bool(state.cluster), state.member, state.name
+    return state.etcd or (), bool(state.cluster), state.member, name
 
 
-def _etcd_term(states: Sequence[Description]) -> Position:
+def _etcd_term(states: Sequence[State]) -> Position:
     """Clients such as Patroni reject a member whose term is lower than one that they have seen."""
     return Position(max((state.etcd.term for state in states if state.etcd), default=0))
 
@@ -383,7 +396,7 @@ def _etcd_term(states: Sequence[Description]) -> Position:
 # -- Intact files
 
 
-def _intact(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Cluster]) -> Decision:
+def _intact(flags: Flags, own: State, heard: Heard, clusters: Sequence[Cluster]) -> Decision:
     member = own.get(own.member)
     if member is None:
         return Decision(Row.INTACT)  # It was removed, but its peers may need it to learn that.
@@ -404,14 +417,14 @@ def _intact(flags: Flags, own: Description, heard: Heard, clusters: Sequence[Clu
     return _open(own, heard)
 
 
-def _open(own: Description, heard: Heard) -> Decision:
+def _open(own: State, heard: Heard) -> Decision:
     """These files may be an older copy, so they elect no log that lacks a peer's committed writes.
 
     A rightful leader has those anyway.
     """
-    peers = [s for s in heard.states if s.origin == own.origin != 0 and s.sealed_for is None]
+    peers = [s for s in heard.states if s.origin == own.origin != 0 and sealed_for(s) is None]
     silent = {voter.ID for voter in own.voters} - {own.member, *(state.member for state in peers)}
-    has_leader = any(state.has_leader for state in peers)
+    has_leader = any(map(_has_leader, peers))
     if own.origin and silent and not has_leader and heard.seconds < LISTEN_SECONDS:
         return Decision(Row.LISTENING)
     logs = (state.lineage for state in peers if not conflict(own.lineage, state.lineage))
@@ -419,7 +432,7 @@ def _open(own: Description, heard: Heard) -> Decision:
     return Decision(Row.INTACT, floor=floor)
 
 
-def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:
+def _yields_to(flags: Flags, own: State, other: Cluster) -> bool:
     """At most one of two clusters yields: equal sets of voters have only one majority, and
     otherwise the rank is the same from both sides.
     """
@@ -439,13 +452,13 @@ def _yields_to(flags: Flags, own: Description, other: Cluster) -> bool:
     return is_rival and other.has_leader and _rank_as_rival(theirs) > _rank_as_rival(own)
 
 
-def _rank_as_rival(state: Description) -> tuple[int, ...]:
+def _rank_as_rival(state: State) -> tuple[int, ...]:
     """Of two clusters of one size, an empty one stops, or else the one that does not serve yet."""
-    is_serving = state.has_leader and state.is_lone_voter
+    is_serving = _has_leader(state) and state.is_lone_voter
     return len(state.voters), len(state.members), state.keys > 0, is_serving, state.origin
 
 
-def _yields_to_etcd(own: Description, etcd: Description) -> bool:
+def _yields_to_etcd(own: State, etcd: State) -> bool:
     """Whether this cluster was founded empty because etcd's volume was late."""
     if own.source or own.adopted or own.past.origins or not own.index or own.get(etcd.member):
         return False

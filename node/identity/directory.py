@@ -51,7 +51,8 @@ from esker.node.files.bootstrap import (
     reopen_data,
 )
 from esker.node.files.etcd_files.directory import EtcdDirectory
-from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Seal
+from esker.node.identity.description import State
+from esker.node.identity.facts import Cause, Condition, Files, Flags, Seal
 from esker.node.replication.replica import Replica
 from esker.node.storage.adoption import EtcdFiles
 from esker.node.storage.damage import (
@@ -63,8 +64,7 @@ from esker.node.storage.damage import (
     write_note,
 )
 from esker.protocol.messages import Member
-from esker.raft.core.types import NONE, EntryType, Position
-from esker.raft.core.versions import PROTOCOL_VERSION
+from esker.raft.core.types import EntryType, Position
 from esker.raft.wal.disk import DiskLock
 from esker.raft.wal.replay import CorruptWal, WalState, replay_directory
 from esker.raft.wal.wal import WalLocked
@@ -173,7 +173,7 @@ class DataDirectory:
             etcd = self.etcd = await asyncio.to_thread(self.adoption.read)
             ids = {"cluster": f"{etcd.cluster:x}", "member": f"{etcd.member:x}"}
             log.info("found etcd's files", extra=ids | etcd.progress._asdict())
-            state = Description(0, etcd.members, 0, etcd.cluster, member=etcd.member)
+            state = State(0, etcd.members, 0, etcd.cluster, member=etcd.member)
             return Files(Condition.ETCD, msgspec.structs.replace(state, etcd=etcd.progress))
         if not self.is_forced and (finding := self.suspicion or self.damaged.read_marker()):
             return await self._read_damaged(finding)
@@ -186,7 +186,7 @@ class DataDirectory:
                 raise
             return await self._read_damaged(str(error))
         wal = opened.wal_state
-        state = self.describe(opened.identity, replica, wal.position())
+        state = self.state_of(opened.identity, replica, wal.position())
         state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         is_unborn = opened.identity.is_restored and not state.origin and is_unused(wal)
         return Files(Condition.RESTORED if is_unborn else Condition.INTACT, state)
@@ -204,9 +204,9 @@ class DataDirectory:
             return Files(Condition.DAMAGED, finding=finding)
         return Files(Condition.EMPTY)
 
-    async def _read_database(self, open_backend: Callable[[str], Backend | Excerpt]) -> Description:
+    async def _read_database(self, open_backend: Callable[[str], Backend | Excerpt]) -> State:
         if not self._disk.exists(self.paths.backend):
-            return Description()
+            return State()
         opened = await asyncio.to_thread(open_backend, self.paths.backend)
         backend = cast("LmdbBackend", opened)  # An excerpt has the methods for reading.
         with closing(backend), decoding_rows(backend):
@@ -216,7 +216,7 @@ class DataDirectory:
             index, term = backend.applied()
             has_auth = has_auth_in(backend.get(AUTH, AUTH_STATE))
         own = next((each.ID for each in members.list() if each.name == self.config.name), 0)
-        state = Description(index, listed(members), members.origin, members.cluster_id, member=own)
+        state = State(index, listed(members), members.origin, members.cluster_id, member=own)
         state.returning, state.has_auth = members.returning(), has_auth
         state.lineage, state.past = lineage.summary(), members.past
         state.position = Position(term, term, index)
@@ -224,7 +224,7 @@ class DataDirectory:
 
     async def _read_damaged(self, finding: str) -> Files:
         """Whose files these are, according to the WAL and the tables that are intact."""
-        state, path = Description(), self.paths.wal
+        state, path = State(), self.paths.wal
         with suppress(CorruptionError):
             state = await self._read_database(lambda at: self._excerpt(at, tables=IDENTITY_TABLES))
         with suppress(CorruptWal, FileNotFoundError):
@@ -236,10 +236,10 @@ class DataDirectory:
             state.position = Position.furthest(state.position, wal.position())
         return Files(Condition.DAMAGED, state, finding)
 
-    def describe(self, identity: MemberIdentity, replica: Replica, at: Position) -> Description:
+    def state_of(self, identity: MemberIdentity, replica: Replica, at: Position) -> State:
         """Until it has a copy, a member's list and origin are those that it has joined with."""
         applier, members = replica.applier, replica.applier.members
-        return Description(
+        return State(
             replica.applied_index,
             listed(members) or [Member(ID, peerURLs=urls) for ID, urls in identity.peers],
             members.origin if members.list() else identity.origin,
@@ -250,13 +250,10 @@ class DataDirectory:
             token=identity.token,
             source=identity.source,
             revision=replica.store.current_rev,
-            has_leader=replica.leader != NONE,
             position=at,
             floor=identity.floor,
             has_auth=applier.auth.enabled,
             adopted=members.adopted,
-            version=PROTOCOL_VERSION,
-            name=self.config.name,
             returning=members.returning(),
             past=self._replaced.plus(members.past),
             keys=replica.store.status().keys,
@@ -282,7 +279,7 @@ class DataDirectory:
     def _note(self, name: str) -> str:
         return os.path.join(self.paths.member, name)
 
-    def _read_seal(self, own: Description) -> Seal | None:
+    def _read_seal(self, own: State) -> Seal | None:
         text = read_note(self._disk, self.paths.seal)
         try:
             seal = msgspec.json.decode(text, type=Seal) if text else None

@@ -20,15 +20,16 @@ from msgspec.structs import replace
 from esker.node.apply.members import Past, urls_of
 from esker.node.files.contents import Contents
 from esker.node.identity.decide import has_data
-from esker.node.identity.facts import (
+from esker.node.identity.description import (
     Description,
-    Flags,
-    Heard,
     Order,
-    Report,
-    are_different_tokens,
-    as_seats,
+    Running,
+    State,
+    Waiting,
+    is_damaged,
+    sealed_for,
 )
+from esker.node.identity.facts import Flags, Heard, Report, are_different_tokens, as_seats
 from esker.node.identity.survey import PeerPorts, ask
 from esker.protocol.messages import Member
 
@@ -64,13 +65,17 @@ class Party(NamedTuple):
     @property
     def has_data(self) -> bool:
         state = self.state
-        return state is not None and not (state.is_damaged or state.etcd) and has_data(state)
+        return state is not None and not (is_damaged(state) or state.etcd) and has_data(state)
+
+    @property
+    def is_busy(self) -> bool:
+        return isinstance(self.state, Waiting) and self.state.is_busy
 
     @property
     def can_vote(self) -> bool:
         """Whether it runs Raft where its peers reach it, and not at a new address."""
         state = self.state
-        if state is None or not state.members:
+        if not isinstance(state, Running) or not state.members:
             return False
         seat = state.member_at(self.seat.peerURLs)
         return state.has_leader or (seat is not None and state.member == seat.ID)
@@ -112,7 +117,7 @@ class Plan(NamedTuple):
         able = (party.state for party in self.parties if party.state and party.can_vote)
         running = {each.member for each in able if own.is_same_cluster(each)}
         has_quorum = max(peers, key=lambda each: each.index).is_quorum(running)
-        is_kept_out = any(each.sealed_for not in (None, own.origin) for each in self.states)
+        is_kept_out = any(sealed_for(each) not in (None, own.origin) for each in self.states)
         return self.restores or is_kept_out or not has_quorum
 
     def loses_writes(self, party: Party) -> bool:
@@ -146,7 +151,7 @@ class Plan(NamedTuple):
                 " `eskerctl doctor` says how to finish the switch from etcd, or how to go back"
             )
         for party in self.parties:
-            if party.state and party.state.is_busy:
+            if party.is_busy:
                 raise RecoveryError(f"{party.name} is not ready to take part. See its log")
             if party.state and party.state.version < FIRST_VERSION:
                 raise RecoveryError(f"{party.name} runs an older release. Upgrade or stop it first")
@@ -218,10 +223,8 @@ class Recovery:
         members = [_where_it_responds(member, peers) for member in members]
         others = await self._settled(self._seats([*members, *(p.seat for p in peers)], listed))
         others = [
-            Party(seat, None)
-            if state and state.is_busy and seat.name in lost
-            else Party(seat, state)
-            for seat, state in others
+            party._replace(state=None) if party.is_busy and party.seat.name in lost else party
+            for party in others
         ]
         if unknown := sorted({*lost} - {party.name for party in others}):
             names = ", ".join(party.name for party in others) or "none"
@@ -261,7 +264,8 @@ class Recovery:
         while True:
             parties = await self._ask(seats)
             states = [party.state for party in parties if party.state]
-            is_ready = not any(s.is_busy or (staged and staged not in s.staged) for s in states)
+            lacks_snapshot = staged and any(staged not in state.staged for state in states)
+            is_ready = not lacks_snapshot and not any(party.is_busy for party in parties)
             if is_ready or self._now() > deadline:
                 return parties
             await asyncio.sleep(_POLL_SECONDS)
@@ -306,7 +310,7 @@ class Recovery:
         """Seal the keeper last, so that it is least likely to be behind."""
 
         def has_stopped(state: Description) -> bool:
-            return state.sealed_for == origin
+            return sealed_for(state) == origin
 
         present = [party for party in plan.others if party.state]
         for group in filter(None, (present, [plan.keeper])):
@@ -322,14 +326,14 @@ class Recovery:
 
     async def _give_birth(self, keeper: Party, order: Order) -> None:
         def has_begun(state: Description) -> bool:
-            is_as_ordered = (state.process, state.sealed_for) == (order.process, order.origin)
-            if state.sealed_for is not None and not is_as_ordered:
+            is_as_ordered = (state.process, sealed_for(state)) == (order.process, order.origin)
+            if sealed_for(state) is not None and not is_as_ordered:
                 raise RecoveryError(f"{keeper.name} has stopped again. See its log, and try again")
             if is_as_ordered and order.restores and order.origin not in state.staged:
                 raise RecoveryError(
                     f"{keeper.name} has lost the restored snapshot. {STOPPED_ADVICE}"
                 )
-            return state.origin == order.origin and state.has_leader
+            return isinstance(state, Running) and state.origin == order.origin and state.has_leader
 
         self.has_ordered_birth = True
         self._say(f"Starting the new cluster on {keeper.name}")
@@ -350,14 +354,14 @@ class Recovery:
                 raise RecoveryError(f"{late.name} has not taken this step. See its log")
             for seat, state in pending:
                 if state:
-                    await ask(self._ports, seat.peerURLs, Description(order=order_for(state)))
+                    await ask(self._ports, seat.peerURLs, order_for(state))
             await asyncio.sleep(_POLL_SECONDS)
             parties = await self._ask([party.seat for party in pending])
 
 
 def _is_stranger(own: Description, other: Description) -> bool:
     """To a keeper without an origin, only a cluster that does not list it is one."""
-    names = [member.name for member in other.listed]
+    names = [member.name for member in other.members]
     is_related = own.is_kin(other) if own.origin else own.name in names or not names
     return bool(other.origin) and not is_related
 
@@ -368,6 +372,6 @@ def _where_it_responds(member: Member, peers: list[Party]) -> Member:
     return member if not urls or member.peerURLs in urls else replace(member, peerURLs=urls[0])
 
 
-def _members_in(state: Description) -> list[Member]:
+def _members_in(state: State) -> list[Member]:
     """One that was on its way back to voting counts as a voter."""
-    return [replace(m, isLearner=False) if m.ID in state.returning else m for m in state.listed]
+    return [replace(m, isLearner=False) if m.ID in state.returning else m for m in state.members]

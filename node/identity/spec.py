@@ -15,7 +15,6 @@ from urllib.parse import urlsplit
 
 from esker.node.config import values
 from esker.node.config.settings import NodeConfig
-from esker.node.files.bootstrap import BootstrapError
 from esker.node.net.kubernetes import CONFIG_MAP, ApiServer
 from esker.protocol.messages import Member
 from esker.raft.net.throttle import ThrottledWarnings
@@ -49,10 +48,6 @@ def read_spec(config: NodeConfig) -> tuple[object, Mapping[str, str]]:
         raise ValueError(" ".join(str(error).split())) from error
 
 
-class RemovedKey(ValueError):
-    """The spec requests a recovery, as it could under e7bb3e32."""
-
-
 class Spec(NamedTuple):
     """`members` has the peer URLs by name, like `--initial-cluster`."""
 
@@ -72,11 +67,6 @@ def parse_spec(document: object) -> Spec:
     """
     if not isinstance(document, dict) or not all(isinstance(v, str) for v in document.values()):
         raise ValueError("expected a line of the form `members: a=URL,b=URL`")
-    if removed := document.keys() & {"survivor", "restore", "restore-options"}:
-        raise RemovedKey(
-            f"the key {min(removed)!r} is no longer supported. Remove it. If that recovery has yet"
-            " to happen, run `esker recover` afterwards, with `--snapshot` for a restore"
-        )
     if unknown := document.keys() - {"members"}:
         raise ValueError(f"unknown key {min(unknown)!r}; the only key is members")
     members = values.cluster(" ".join(document.get("members", "").split()))
@@ -111,7 +101,7 @@ class SpecSource:
         return self.spec if self.spec == self._latest else None
 
     async def poll(self) -> None:
-        """Read the spec if that is due. Raises BootstrapError if the first has a removed key."""
+        """Read the spec if that is due."""
         if self._config.cluster_spec and self._now() >= self._due_at:
             await self._refresh()
 
@@ -128,8 +118,6 @@ class SpecSource:
             document, self.addresses = await asyncio.to_thread(self._read, self._config)
             self._latest = parse_spec(document)
         except (OSError, ValueError) as error:
-            if isinstance(error, RemovedKey) and not self._due_at:
-                raise BootstrapError(f"{place}: {error}") from error
             self._latest, self.addresses = None, {}
             self._warnings.warn(f"cannot use {place}, so the cluster is not scaled: {error}")
         if self._latest and (self.spec is None or self._latest == before):

@@ -23,8 +23,9 @@ from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity import birth
 from esker.node.identity.advice import Advice, advise, finding_of, name_of
 from esker.node.identity.decide import Action, Decision, Row, decide
+from esker.node.identity.description import Order, State
 from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
-from esker.node.identity.facts import Cause, Condition, Description, Files, Flags, Order, Seal
+from esker.node.identity.facts import Cause, Condition, Files, Flags, Seal
 from esker.node.identity.spec import SpecSource
 from esker.node.identity.survey import PROBE_SECONDS, PeerPorts, Survey
 from esker.node.storage.damage import damage_in
@@ -193,7 +194,7 @@ class Start:
         else:
             await birth.found(directory, listed, decision, self._draw())
 
-    async def _force(self, own: Description) -> None:
+    async def _force(self, own: State) -> None:
         revisions = (each.revision for each in self.survey.heard.states if own.is_kin(each))
         order = Order(self.process, self._draw(), revision=max(revisions, default=0))
         await birth.force(self._directory, self.flags, order, self._clock_revision())
@@ -323,7 +324,7 @@ class Start:
         raise self._restart(finding, files)
 
 
-def _check_cluster(config: NodeConfig, own: Description) -> None:
+def _check_cluster(config: NodeConfig, own: State) -> None:
     """Raise BootstrapError if the files list none of the members that the program has named.
 
     The `--initial-*` flags would be ignored, and the program would use a cluster that it does not

@@ -16,19 +16,18 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from esker.node.identity.decide import Action, Decision, Row, concerns, decide, is_founder
-from esker.node.identity.facts import (
-    Condition,
+from esker.node.identity.description import (
     Description,
-    Files,
-    Flags,
-    Heard,
     Order,
-    Report,
+    Running,
+    State,
     Urls,
-    as_seats,
-    describe,
+    Waiting,
+    encode,
     read_description,
+    read_message,
 )
+from esker.node.identity.facts import Condition, Files, Flags, Heard, Report, as_seats
 from esker.node.runtime.feature import Feature
 from esker.raft.core.versions import PROTOCOL_VERSION
 from esker.raft.net.handshake import HelloReply
@@ -57,21 +56,20 @@ class PeerPorts(Protocol):
 
 
 async def ask(
-    ports: PeerPorts, urls: Iterable[str], tell: Description | None = None
+    ports: PeerPorts, urls: Iterable[str], tell: Description | Order | None = None
 ) -> list[Report]:
     """Ask all URLs concurrently, and send them the description `tell`."""
     reports = []
-    for url, reply in (await ports.ask(sorted(urls), tell=describe(tell) if tell else b"")).items():
+    for url, reply in (await ports.ask(sorted(urls), tell=encode(tell) if tell else b"")).items():
         with suppress(ValueError):  # Whatever listens there is not a member.
             reports.append(Report(read_description(reply.description), url))
     return reports
 
 
-def announcement(flags: Flags, files: Files, heard: Heard, decision: Decision) -> Description:
+def announcement(flags: Flags, files: Files, heard: Heard, decision: Decision) -> Waiting:
     """What a waiting member says about itself."""
     own, condition = files.state, files.condition
-    answer = replace(own, members=[], seats=own.members, has_leader=False)
-    answer.name, answer.version = flags.name, PROTOCOL_VERSION
+    answer = Waiting(**own.state_fields(), name=flags.name, version=PROTOCOL_VERSION)
     answer.token = own.token or flags.token
     answer.is_damaged = condition in (Condition.CHANGING, Condition.DAMAGED, Condition.REMOVED)
     answer.is_busy = condition is Condition.CHANGING
@@ -107,30 +105,30 @@ class Survey:
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
         self._told: dict[int, tuple[Description, float]] = {}
-        self._answer = Description(is_damaged=True, is_busy=True, process=process)
+        self._answer = Waiting(is_damaged=True, is_busy=True, process=process)
 
     def answering(self, urls: Iterable[str]) -> AbstractAsyncContextManager[None]:
         """Respond to peers at `urls`. Raises OSError if a port is in use."""
         self._began = self._now()
-        return self._ports.answering(urls, lambda: describe(self._answer), self._hear)
+        return self._ports.answering(urls, lambda: encode(self._answer), self._hear)
 
     def _hear(self, data: bytes) -> None:
-        state = read_description(data)
-        if state.order:
-            self.order = state.order if state.order.process == self._process else self.order
-        elif state.process != self._process:
-            self._told[state.process or state.member] = state, self._now()
+        message = read_message(data)
+        if isinstance(message, Order):
+            self.order = message if message.process == self._process else self.order
+        elif message.process != self._process:
+            self._told[message.process or message.member] = message, self._now()
         if len(self._told) > _TOLD_MAX:
             del self._told[next(iter(self._told))]
 
-    async def ask(self, flags: Flags, own: Description) -> Flags:
+    async def ask(self, flags: Flags, own: State) -> Flags:
         """Ask every member that the flags, the files or the peers name, and update `heard`.
 
         The flags may have another name for this member's address, or none. So return them with the
         URLs at which this process has found itself.
         """
         listed = frozenset().union(*flags.peers.values())
-        learned = (state.urls for state, _ in self._told.values())
+        learned = (state.urls for state, _ in self._told.values() if isinstance(state, Running))
         others = listed.union(self.heard.met, own.former_urls, *learned)
         others = others.union(*(each.state.urls for each in self.heard.clusters()))
         # Only the members in its own files are told that this one has files.
@@ -148,7 +146,7 @@ class Survey:
             was_reached=self.heard.was_reached or bool(echoes or self._told),
         )
         # DNS may still lead from a peer's name to an address that this member has taken over.
-        lists = (own, *heard.states)
+        lists = (own, *heard.running)
         seats = (m for state in lists for m in state.members if m.name in ("", flags.name))
         aliases = {url for seat in seats for url in seat.peerURLs if url in echoes - listed}
         return flags._replace(urls=flags.urls | aliases)
@@ -177,7 +175,7 @@ class Survey:
 class Lookout(Feature):
     """Probes twice a second, and calls `alert` with each order or decision that ends this run.
 
-    - `files()`: the member's present state.
+    - `own()`: the member's present description.
     - `disconnected()`: the peers without a connection, by ID.
     - `repair(old, new)`: gives a member a new ID if this one leads, and returns whether it has.
     - `is_repair`: a repair has added this member.
@@ -190,39 +188,41 @@ class Lookout(Feature):
         ports: PeerPorts,
         heard: Heard,
         *,
-        files: Callable[[], Files],
+        own: Callable[[], Running],
         disconnected: Callable[[], Mapping[int, Sequence[str]]],
         repair: Callable[[int, int], Awaitable[bool]],
         alert: Callable[[Decision | Order], None],
     ) -> None:
-        self.files = files
+        self._own = own
         self._flags = flags._replace(force=False)
         self._ports, self._disconnected = ports, disconnected
         self._repair, self._alert = repair, alert
-        self._with_auth = Description()
-        own = files().state
-        self.is_repair = any(own.member in state.repaired for state in heard.states)
-        self._note_auth(own, heard)
+        self._with_auth = State()
+        self.is_repair = any(own().member in state.repaired for state in heard.states)
+        self._note_auth(own(), heard)
+
+    def files(self) -> Files:
+        return Files(Condition.INTACT, self._own())
 
     def lacks_users(self) -> bool:
         """Whether a peer has applied an entry that enables authentication, and this member not."""
-        own = self.files().state
+        own = self._own()
         newest = self._with_auth
         return not own.has_auth and own.is_same_cluster(newest) and own.index < newest.index
 
     def told(self, data: bytes) -> None:
         """Take in what a process without a stream has sent. Raises ValueError."""
-        state = read_description(data)
-        if state.order is None:
-            self._judge([Report(state)])
-        elif state.order.process == self.files().state.process:
-            self._alert(state.order)
+        message = read_message(data)
+        if not isinstance(message, Order):
+            self._judge([Report(message)])
+        elif message.process == self._own().process:
+            self._alert(message)
 
     async def run(self) -> None:
         """Probe until canceled. A peer that does not respond delays no other."""
         async with asyncio.TaskGroup() as tasks:
             for turn in count():
-                own, targets = self.files().state, dict(self._disconnected())
+                own, targets = self._own(), dict(self._disconnected())
                 if not own.has_leader and (member := own.get(own.member)):
                     targets[own.member] = member.peerURLs  # A clone finds its original there.
                 if len(own.voters) == 1 or turn % _ROUNDS_PER_FORMER_PEER == 0:
@@ -234,28 +234,29 @@ class Lookout(Feature):
                 await asyncio.sleep(PROBE_SECONDS)
 
     async def _probe(self, number: int, urls: Sequence[str]) -> None:
-        reports = await ask(self._ports, urls, spoken(self.files().state))
+        reports = await ask(self._ports, urls, spoken(self._own()))
         self._judge(reports)
         for offer, _ in reports:
-            is_offer = offer.is_offer_to(self.files().state) and offer.replaces == number != 0
-            if is_offer and await self._repair(number, offer.new_id):
-                await ask(self._ports, urls, self.files().state)
+            if not isinstance(offer, Waiting) or not offer.is_offer_to(self._own()):
+                continue
+            if offer.replaces == number != 0 and await self._repair(number, offer.new_id):
+                await ask(self._ports, urls, self._own())
 
     def _judge(self, reports: Sequence[Report]) -> None:
         if not reports:
             return
-        files = self.files()
-        heard = Heard([each for each in reports if each.state.process != files.state.process], inf)
-        self._note_auth(files.state, heard)
-        if (decision := decide(self._flags, files, heard)).row is not Row.INTACT:
+        own = self._own()
+        heard = Heard([each for each in reports if each.state.process != own.process], inf)
+        self._note_auth(own, heard)
+        decision = decide(self._flags, Files(Condition.INTACT, own), heard)
+        if decision.row is not Row.INTACT:
             self._alert(decision)
 
-    def _note_auth(self, own: Description, heard: Heard) -> None:
-        running = (state for state in heard.states if state.members)
-        states = (state for state in running if state.has_auth and own.is_same_cluster(state))
+    def _note_auth(self, own: State, heard: Heard) -> None:
+        states = (state for state in heard.running if state.has_auth and own.is_same_cluster(state))
         self._with_auth = max([self._with_auth, *states], key=lambda state: state.index)
 
 
-def spoken(own: Description) -> Description:
-    """What a running member says. Until it has a copy, it only knows its peers from hearsay."""
+def spoken(own: Running) -> Running:
+    """What a running member tells its peers."""
     return own if own.index else replace(own, members=[])

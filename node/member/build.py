@@ -24,8 +24,9 @@ from esker.node.files.bootstrap import (
 )
 from esker.node.identity.advice import advise_if_moved
 from esker.node.identity.decide import Decision
+from esker.node.identity.description import Order, Running
 from esker.node.identity.directory import DataDirectory, Loaded
-from esker.node.identity.facts import Condition, Files, Order, as_seats
+from esker.node.identity.facts import as_seats
 from esker.node.identity.spec import SpecSource
 from esker.node.identity.start import Memory, Start
 from esker.node.identity.survey import Lookout, spoken
@@ -53,7 +54,8 @@ from esker.node.storage.compactor import Compactor
 from esker.node.storage.damage import DamagedFiles
 from esker.node.storage.map_size import map_bytes
 from esker.raft.core.config import Config
-from esker.raft.core.types import Position
+from esker.raft.core.types import NONE, Position
+from esker.raft.core.versions import PROTOCOL_VERSION
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.handshake import PeerIdentity
@@ -132,23 +134,29 @@ class Builder:
         identity, members = opened.identity, replica.applier.members
         step_down = StepDown(config, shutdown)
 
-        def files() -> Files:
-            state = self.directory.describe(identity, replica, parts.driver.position())
-            state.process, state.staged = start.process, self.directory.staged()
-            state.around = as_seats(start.flags.peers)
-            if spec := self._source.current:
-                state.unlisted = [each.ID for each in state.members if not spec.lists(each)]
-            return Files(Condition.INTACT, state)
+        def own() -> Running:
+            state = self.directory.state_of(identity, replica, parts.driver.position())
+            spec = self._source.current
+            return Running(
+                **state.state_fields(),
+                process=start.process,
+                version=PROTOCOL_VERSION,
+                name=config.name,
+                around=as_seats(start.flags.peers),
+                staged=self.directory.staged(),
+                has_leader=replica.leader != NONE,
+                unlisted=[each.ID for each in state.members if spec and not spec.lists(each)],
+            )
 
         def alert(cause: Decision | Order) -> None:
-            if not shutdown.begun.is_set() and (error := start.interrupt(files(), cause)):
+            if not shutdown.begun.is_set() and (error := start.interrupt(lookout.files(), cause)):
                 shutdown.fail(error)
 
         peers = Peers(
             members,
             identity,
             lambda: replica.applied_index,
-            description=lambda: spoken(files().state),
+            description=lambda: spoken(own()),
             lineage=replica.applier.lineage,
             diverged=shutdown.fail,
             told=lambda data: lookout.told(data),  # noqa: PLW0108 - it is created below
@@ -168,7 +176,7 @@ class Builder:
             start.flags,
             self._ports,
             start.survey.heard,
-            files=files,
+            own=own,
             disconnected=lambda: {
                 peer: urls
                 for peer, urls in peers.peers.items()
@@ -186,7 +194,7 @@ class Builder:
                 parts.member_changes,
                 transport=transport,
                 ports=self._ports,
-                description=lambda: files().state,
+                description=own,
             )
         parts.features.extend(filter(None, (certificates, lookout, repairs, scaling)))
         seams.settle()
@@ -195,7 +203,7 @@ class Builder:
             wal=wal,
             port=seams.port(parts),
             waiting=self._waiting,
-            moved=advise_if_moved(start.flags, files().state),
+            moved=advise_if_moved(start.flags, own()),
             lookout=lookout,
             scaling=scaling,
             tls=self._tls,

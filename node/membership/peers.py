@@ -2,7 +2,7 @@
 
 The member list normally comes from the log, but after downtime the local log is stale: the only
 members that can send the missing entries may be new, or have new URLs. Members therefore exchange a
-`Description`: their member list and the log index it reflects. A member uses a received description
+description: their member list and the log index it reflects. A member uses a received description
 until its own log reaches that index.
 
 A description also summarizes the sender's log (`node.apply.lineage`). Members whose logs conflict
@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from esker.node.apply.lineage import Lineage, conflict
 from esker.node.apply.members import Members
 from esker.node.files.bootstrap import MemberIdentity
-from esker.node.identity.facts import Description, describe, read_description
+from esker.node.identity.description import Running, State, encode, read_description
 from esker.protocol.messages import Member
 from esker.raft.core.errors import Diverged
 
@@ -42,7 +42,7 @@ class Peers:
     members: Members
     identity: MemberIdentity
     applied: Callable[[], int]
-    description: Callable[[], Description]
+    description: Callable[[], Running]
     lineage: Lineage
     diverged: Callable[[Diverged], None]
     told: Callable[[bytes], None]
@@ -53,11 +53,9 @@ class Peers:
         self.peers: dict[int, list[str]] = {}
         self._own = self.identity.member_id
         self._joined_origin = self.identity.origin
-        self._newer = Description(
-            0, [Member(ID, peerURLs=urls) for ID, urls in self.identity.peers]
-        )
+        self._newer = State(0, [Member(ID, peerURLs=urls) for ID, urls in self.identity.peers])
         self._observers: list[Callable[[], None]] = []
-        self._heard: dict[int, Description] = {}
+        self._heard: dict[int, State] = {}
         self.lineage.observers.append(self._term_begins)
         self.members.observe(self._update)
         self._update()
@@ -72,7 +70,7 @@ class Peers:
         self._observers.append(changed)
 
     def describe(self) -> bytes:
-        return describe(self.description())
+        return encode(self.description())
 
     def was_removed(self, description: bytes) -> None:
         """A recovered cluster has removed all its former members, and has the same ID."""
@@ -107,7 +105,7 @@ class Peers:
             self._newer = newer
             self._update()
 
-    def _compare(self, sender: int, theirs: Description) -> None:
+    def _compare(self, sender: int, theirs: State) -> None:
         self._heard[sender] = theirs
         if index := conflict(self.lineage.summary(), theirs.lineage):
             if error := self._outvoted():
@@ -149,7 +147,7 @@ class Peers:
         """Recompute the peers after the member list or the description has changed."""
         members = self.members
         if members.get(self._own) is not None and self.applied() >= self._newer.index:
-            self._newer = Description(0, [])
+            self._newer = State(0, [])
         peers = {each.ID: list(each.peerURLs) for each in members.list()}
         for each in self._newer.members:
             if not members.is_removed(each.ID):

@@ -19,7 +19,8 @@ from dataclasses import dataclass
 
 from esker.node.apply.members import Members, urls_of
 from esker.node.apply.requests import CLUSTER
-from esker.node.identity.facts import Description
+from esker.node.identity.description import Running, Waiting
+from esker.node.identity.facts import Heard
 from esker.node.identity.spec import Spec, SpecSource
 from esker.node.identity.survey import PeerPorts, ask
 from esker.node.membership.reconfigure import MemberChanges
@@ -48,7 +49,7 @@ class Scaling(Feature):
     changes: MemberChanges
     transport: Transport
     ports: PeerPorts
-    description: Callable[[], Description]
+    description: Callable[[], Running]
 
     def __post_init__(self) -> None:
         self._now = asyncio.get_running_loop().time
@@ -112,12 +113,12 @@ class Scaling(Feature):
         taken, own = urls_of(members), self.description()
         wanted = {urls[0]: urls for urls in spec.members.values() if taken.isdisjoint(urls)}
         for offer, url in await ask(self.ports, wanted):
-            if offer.is_offer_to(own) and not offer.replaces:
+            if isinstance(offer, Waiting) and offer.is_offer_to(own) and not offer.replaces:
                 learner = Member(offer.new_id, peerURLs=list(wanted[url]), isLearner=True)
                 await self.changes.admit(learner)
                 log.info("added a member as a learner", extra=_fields(learner))
                 return
-            if offer.members and not offer.is_same_cluster(own):
+            if isinstance(offer, Running) and offer.members and not offer.is_same_cluster(own):
                 self._warnings.warn(
                     f"not adding {url}: it has the data of another cluster, perhaps of an earlier"
                     " one. If you do not need that data, give that member an empty volume"
@@ -144,7 +145,7 @@ class Scaling(Feature):
         """Each machine may have its own copy of the spec, and the leader's may be out of date."""
         own = self.description()
         urls = urls_of(voter for voter in own.voters if own.member != voter.ID)
-        states = [own, *(report.state for report in await ask(self.ports, urls))]
+        states = [own, *Heard(await ask(self.ports, urls)).running]
         agreeing = {s.member for s in states if s.is_same_cluster(own) and member.ID in s.unlisted}
         return own.is_quorum(agreeing)
 

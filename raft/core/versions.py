@@ -6,7 +6,7 @@ One number covers everything that members exchange: messages, calls, log entries
 
 PROTOCOL_VERSION = 5
 """The newest version that this build speaks."""
-OLDEST_PEER_VERSION = 3
+OLDEST_PEER_VERSION = 4
 """The oldest version that a peer may speak. It must include the previous release."""
 SNAPSHOT_VERSION = 2
 """The oldest version that can read this build's snapshots."""

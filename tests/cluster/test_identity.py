@@ -393,14 +393,3 @@ def test_an_interrupted_restore_kills_no_member(filled: Cluster, line: str) -> N
     wait_whole(filled)
     assert first.client.get(b"after") or line == "Starting the new cluster"
     assert os.listdir(first.data_dir) == ["member"]
-
-
-def test_settings_of_the_last_release_name_their_replacement(new_cluster: NewCluster) -> None:
-    (member,) = cluster = new_cluster(1)
-    spec = member.directory / "spec.yaml"
-    spec.write_text(f"members: {initial_cluster(cluster)}\nsurvivor: n1\n")
-    member.flags["cluster-spec"] = str(spec)
-    member.start()
-    assert member.wait_exit() == 1 and "esker recover" in member.log()
-    member.start(environment={"ESKER_VOTERS_FILE": "/tmp/voters.json"})
-    assert member.wait_exit() == 2 and "Remove it from the pod" in member.log()

@@ -93,8 +93,6 @@ def test_the_empty_values_of_the_last_release_are_accepted() -> None:
     ("values", "error"),
     [
         ("replicas=2", "must be 1, 3, 5 or 7"),
-        ("survivor=esker-1", "esker recover"),
-        ("restore.to=latest", "--snapshot http://esker-backup:2383/snapshot"),
         ("backup.s3=s3://bucket", "nothing is backed up"),
         ("settings.force-new-cluster=true", "settings.force-new-cluster cannot be set"),
         ("replica=5", "replica"),

@@ -114,8 +114,9 @@ _OPERATOR = (
         ("node.identity.decide:_unborn", "if _is_listed(flags, cluster) or ", "if "),
         (
             "node.identity.decide:_agrees",
-            "if peer is None or",
-            "if peer and peer.members:\n        return True\n    if peer is None or",
+            "if not isinstance(peer, Waiting) or",
+            "if isinstance(peer, Running):\n        return True\n"
+            "    if not isinstance(peer, Waiting) or",
         ),
     ),
     bug(

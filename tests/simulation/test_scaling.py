@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from esker.node.identity.decide import Row
-from esker.node.identity.spec import RemovedKey, parse_spec
+from esker.node.identity.spec import parse_spec
 from tests.simulation.scenario import until
 from tests.simulation.sim_network import peer_url
 from tests.simulation.site import THREE, Site, recover, scenario
@@ -138,12 +138,6 @@ async def test_a_volume_that_left_before_a_recovery_rejoins(site: Site) -> None:
     await site.wipe("m2 m3")
     await recover(site["m1"], "m2 m3")
     await scale(site, FIVE)
-
-
-@pytest.mark.parametrize("key", ["survivor", "restore", "restore-options"])
-def test_a_removed_key_names_its_replacement(key: str) -> None:
-    with pytest.raises(RemovedKey, match="esker recover"):
-        parse_spec({"members": "a=http://a:1", key: "a"})
 
 
 @pytest.mark.parametrize(

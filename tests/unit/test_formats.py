@@ -24,8 +24,8 @@ MODULES = """
     mvcc.lmdb.checksums mvcc.lmdb.generations mvcc.record mvcc.revision mvcc.schema
     node.apply.auth_store node.apply.lessor node.apply.lineage node.apply.members
     node.apply.prefix_quotas node.apply.requests node.apply.schema node.lease.renewal
-    node.maintenance.corruption_check node.identity.facts node.membership.reconfigure
-    node.net.peer_rpc
+    node.maintenance.corruption_check node.identity.description node.identity.facts
+    node.membership.reconfigure node.net.peer_rpc
 """
 """The modules that define a format."""
 

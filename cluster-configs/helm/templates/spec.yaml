@@ -8,9 +8,6 @@
   {{- $pod := printf "%s-%d" $name . }}
   {{- $members = append $members (printf "%s=%s://%s.%s:2380" $pod $scheme $pod (include "esker.domain" $)) }}
 {{- end }}
-{{- if or .Values.survivor (.Values.restore | default dict).to }}
-  {{- fail (printf "survivor and restore.to are no longer supported. Clear them with --set survivor=,restore.to= and, to recover, run: kubectl exec -it POD -- esker recover. To restore, add --snapshot %s://%s-backup:2383/snapshot" $scheme $name) }}
-{{- end }}
 # The cluster spec. Every member polls it, so that scaling restarts no pod.
 apiVersion: v1
 kind: ConfigMap

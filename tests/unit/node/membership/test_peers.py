@@ -9,7 +9,7 @@ from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.apply.lineage import Lineage, Summary
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.files.bootstrap import MemberIdentity
-from esker.node.identity.facts import Description, read_description
+from esker.node.identity.description import Running, read_description
 from esker.node.membership.peers import Peers
 from esker.protocol.messages import Member, MemberUpdateRequest
 from esker.raft.core.errors import Diverged
@@ -23,7 +23,7 @@ def member(number: int, *urls: str) -> Member:
 
 
 def describe(index: int, *members: Member, origin: int = 0) -> bytes:
-    return msgspec.msgpack.encode(Description(index, list(members), origin))
+    return msgspec.msgpack.encode(Running(index, list(members), origin))
 
 
 class Stage:
@@ -44,7 +44,7 @@ class Stage:
             self.members,
             MemberIdentity(1, 5, "token", found if joins else [], origin=origin),
             lambda: self.applied,
-            description=lambda: Description(self.applied, self.members.list(), origin),
+            description=lambda: Running(self.applied, self.members.list(), origin),
             lineage=self.lineage,
             diverged=self.diverged.append,
             told=print,
@@ -169,7 +169,7 @@ def test_malformed_descriptions() -> None:
 
 def conflicting(*members: Member) -> bytes:
     """The description of a member that is still in term 2 at index 20."""
-    return msgspec.msgpack.encode(Description(20, list(members), ORIGIN, lineage=Summary(20, 2)))
+    return msgspec.msgpack.encode(Running(20, list(members), ORIGIN, lineage=Summary(20, 2)))
 
 
 def test_a_conflicting_member_is_rejected_and_a_conflicting_quorum_is_fatal() -> None:
