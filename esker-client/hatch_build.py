@@ -1,4 +1,8 @@
-"""Selects the files of esker-client: `esker.client`, and every module of esker that it imports."""
+"""Selects the files of esker-client: `esker.client`, and every module of esker that it imports.
+
+They are installed in a folder of their own, so that they share no path with the full package.
+`src/esker.py` leads there.
+"""
 
 from __future__ import annotations
 
@@ -63,8 +67,11 @@ def get_build_hook() -> type:
     class AddSources(BuildHookInterface):
         def initialize(self, version: str, build_data: dict[str, Any]) -> None:
             files = client_sources() | {"esker/py.typed": ROOT / "esker/py.typed"}
-            build_data["force_include"] |= {str(source): path for path, source in files.items()}
-            place = "extra_metadata" if self.target_name == "wheel" else "force_include"
+            is_wheel = self.target_name == "wheel"
+            folder = "_esker_client/" if is_wheel else ""
+            for path, source in files.items():
+                build_data["force_include"][str(source)] = folder + path
+            place = "extra_metadata" if is_wheel else "force_include"
             build_data[place][str(ROOT / "LICENSE")] = "LICENSE"
 
     return AddSources

@@ -1,36 +1,31 @@
 """esker: a Raft-replicated, multi-version key-value cluster that speaks etcd's v3 API.
 
     esker.client    the client for esker and etcd, which `esker.connect` returns
-    esker.embedded  a member inside a program, which `esker.serve` returns
+    esker.process   members as child processes: `esker.serve` and `esker local`
+    esker.testing   clusters for other projects' tests
     esker.protocol  the messages, RPCs and errors that clients and members share
     esker.raft      the replicated log
     esker.mvcc      the multi-version key-value store
     esker.node      a cluster member, built on both
     esker.ctl       eskerctl
-    esker.backup, esker.undo, esker.doctor, esker.snapshots, esker.mirror    the libraries below it
+    esker.backup, esker.undo, esker.doctor, esker.snapshots    the libraries below it
     esker.analyzer  explains what fills a database (`eskerctl space`)
     esker.objects   decodes and compares values, such as Kubernetes objects
     esker.bbolt     reads and writes etcd's database files
-    esker.testing   clusters for other projects' tests
 
 In the source tree, `raft`, `mvcc` and `node` are top-level folders that this one symlinks to, so an
 installed esker claims only one top-level package name.
 """
 
 from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING
-
-from esker.distributions import check_installation
-
-check_installation(Path(__file__).parent)
 
 __all__ = ["connect", "connect_blocking"]
 
 if TYPE_CHECKING:
     from esker.client import connect, connect_blocking
-    from esker.embedded import ServeError as ServeError
-    from esker.embedded import serve as serve
+    from esker.process.embedded import ServeError as ServeError
+    from esker.process.embedded import serve as serve
 else:
 
     def __getattr__(name: str) -> object:
@@ -40,5 +35,5 @@ else:
         if name in __all__:
             return getattr(import_module("esker.client"), name)
         if name in ("serve", "ServeError"):  # Not in `__all__`, because esker-client lacks them.
-            return getattr(import_module("esker.embedded"), name)
+            return getattr(import_module("esker.process.embedded"), name)
         raise AttributeError(f"module 'esker' has no attribute {name!r}")

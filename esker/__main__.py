@@ -12,7 +12,7 @@ def main() -> None:
         os.environ["PYTHONEXECUTABLE"] = sys.executable
         os.execv(sys.executable, ["etcd", *sys.orig_argv[1:]])
     if sys.argv[1:2] == ["local"]:
-        from esker.local import main as run_cluster
+        from esker.process.local import main as run_cluster
 
         sys.exit(run_cluster(sys.argv[2:]))
     from esker.node.__main__ import main as run_member

@@ -26,7 +26,7 @@ from esker.node.member.lifecycle import run_member
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
-from esker.node.runtime import interpreter, logs
+from esker.node.runtime import interpreter, lifeline, logs
 from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
@@ -89,6 +89,8 @@ def _print(text: str) -> None:
 def run(config: NodeConfig, hit: Hit) -> int:
     """Run a member until it gets a signal or fails. Return the exit status."""
     interpreter.tune()
+    descriptor = os.environ.get(lifeline.VARIABLE)
+    announcer = Announcer(lifeline.Lifeline(int(descriptor))) if descriptor else None
     try:
         prepare_process()
     except LimitTooLow as error:
@@ -109,7 +111,7 @@ def run(config: NodeConfig, hit: Hit) -> int:
         log.warning(note)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            runner.run(_serve(config, hit))
+            runner.run(_serve(config, hit, announcer))
     except Restart as restart:
         log.warning("restarting", extra={"reason": str(restart)})
         logging.shutdown()
@@ -122,12 +124,11 @@ def run(config: NodeConfig, hit: Hit) -> int:
     return 0
 
 
-async def _serve(config: NodeConfig, hit: Hit) -> None:
+async def _serve(config: NodeConfig, hit: Hit, announcer: Announcer | None) -> None:
     shutdown = Shutdown()
     _on_stop_signal(_exit_during_startup)
-    seams, announcer = Seams(hit=hit), None
-    if config.is_embedded:
-        announcer = Announcer()
+    seams = Seams(hit=hit)
+    if announcer:
         seams = seams._replace(waiting_port=announcer.open_waiting_port)
 
     def opened(member: RunningMember) -> None:
@@ -135,12 +136,17 @@ async def _serve(config: NodeConfig, hit: Hit) -> None:
         if announcer:
             announcer.follow(member.parts)
 
+    def serving() -> None:
+        notify_ready()
+        if announcer:
+            announcer.serving()
+
     await run_member(
         config,
         seams,
         shutdown,
         opened=opened,
-        serving=announcer.serving if announcer else notify_ready,
+        serving=serving,
         stopped=lambda: _on_stop_signal(_exit_during_startup),
         memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
     )

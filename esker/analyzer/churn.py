@@ -17,7 +17,7 @@ from esker.analyzer.rewrites import Flapping, Rewrites
 from esker.analyzer.verdict import percent
 from esker.analyzer.wording import origins, subject
 from esker.objects.changes import listed
-from esker.units import human_bytes
+from esker.objects.units import human_bytes
 
 WASTE_BYTES_MIN = 500_000
 """Less history than this has no culprit, unless it matters against the quota."""

@@ -17,8 +17,8 @@ from esker.analyzer.source import Source, open_source
 from esker.analyzer.wording import text_of
 from esker.objects.changes import Revision, compare_revisions
 from esker.objects.display import render
+from esker.objects.units import human_bytes
 from esker.objects.values import decode
-from esker.units import human_bytes
 
 STEPS_MAX = 200
 """Only this many of the newest revisions are examined; a key can have millions."""

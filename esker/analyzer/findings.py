@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from esker.advice import FULL_FRACTION
-from esker.units import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
+from esker.analyzer.advice import FULL_FRACTION
+from esker.protocol.quota_sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
 
 LARGE_SHARE, LARGE_SHARE_IF_FULL = 0.25, 0.1
 """The fraction of the quota from which a part of the database matters."""

@@ -12,7 +12,8 @@ from esker.analyzer.prefixes import DEPTH_MAX, Keys, children, node_of
 from esker.analyzer.report_json import verdict_from_json, verdict_json
 from esker.analyzer.verdict import growing
 from esker.analyzer.wording import text_of
-from esker.units import NO_QUOTA_BYTES, human_bytes, human_duration
+from esker.objects.units import human_bytes, human_duration
+from esker.protocol.quota_sizes import NO_QUOTA_BYTES
 
 SHARE_MIN = 0.05
 """The fraction of all growth that makes a prefix worth listing."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from esker.analyzer.findings import Cause, FileFacts, Finding
-from esker.units import human_duration
+from esker.objects.units import human_duration
 
 UNUSED_LEASES_MIN, UNUSED_SECONDS_MIN = 1_000, 3_600
 """Fewer leases without keys, or shorter ones, are clients' sessions and released locks."""

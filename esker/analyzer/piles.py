@@ -19,7 +19,7 @@ from esker.analyzer.groups import Group, Habit, combined
 from esker.analyzer.kubernetes import HELM, TERMINATING, ObjectFacts, plural
 from esker.analyzer.wording import origins, subject, text_of
 from esker.objects.changes import listed
-from esker.units import human_bytes, human_duration
+from esker.objects.units import human_bytes, human_duration
 
 MANY_KEYS = 100
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from esker.advice import Severity
+from esker.analyzer.advice import Severity
 from esker.analyzer.prefixes import Prefix
 from esker.analyzer.report import SpaceReport
 from esker.analyzer.verdict import Fix, Verdict

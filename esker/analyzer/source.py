@@ -17,6 +17,7 @@ import lmdb
 import msgspec
 
 from esker.analyzer.changes import BadRow, Change, Row, esker_changes, etcd_changes, main_of
+from esker.analyzer.truncation import TruncatedFile, check_complete, digests, is_lmdb
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
@@ -24,7 +25,6 @@ from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
-from esker.truncation import TruncatedFile, check_complete, digests, is_lmdb
 
 ROWS_PER_READ = 100
 """Rows per batch. A small batch stays in the CPU cache until it is analyzed, and bounds memory when

@@ -9,10 +9,11 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from esker import advice
-from esker.advice import FREE_BYTES, FULL_FRACTION, HISTORY_MAX, Severity
+from esker.analyzer import advice
+from esker.analyzer.advice import FREE_BYTES, FULL_FRACTION, HISTORY_MAX, Severity
 from esker.analyzer.findings import Cause, FileFacts, Finding
-from esker.units import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES, human_bytes
+from esker.objects.units import human_bytes
+from esker.protocol.quota_sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
 
 
 class Fix(Enum):

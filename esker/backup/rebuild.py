@@ -45,8 +45,8 @@ from esker.node.files.etcd_files.rows import (
     with_revision,
 )
 from esker.protocol.codec.descriptors import protobuf_class
-from esker.reporter import SILENT, Reporter
 from esker.snapshots.files import atomic_write
+from esker.snapshots.reporter import SILENT, Reporter
 
 Result = TypeVar("Result")
 

@@ -9,7 +9,7 @@ from esker.backup.errors import BackupError, BadBackupFile
 from esker.backup.files import Auth
 from esker.backup.rebuild import Tail, stale_auth
 from esker.mvcc.revision import decode_row_key
-from esker.reporter import Reporter
+from esker.snapshots.reporter import Reporter
 from esker.snapshots.restored_member import RestoredMember
 
 

@@ -10,8 +10,8 @@ from esker.backup.errors import UnknownTime
 from esker.backup.moments import Moment, show_time
 from esker.client import BlockingClient, Error, Unavailable, Unimplemented, rpcs
 from esker.node.api.timeline import Sample, Timeline
-from esker.reporter import SILENT, Reporter
-from esker.units import human_duration
+from esker.objects.units import human_duration
+from esker.snapshots.reporter import SILENT, Reporter
 
 GAP_SECONDS_MIN = 15
 GAP_SHARE_OF_AGE = 0.1

@@ -60,7 +60,7 @@ from esker.node.files.verification import verify_member
 from esker.protocol.codec.protobuf import writer
 from esker.protocol.kv import KeyValue
 from esker.protocol.messages import RangeRequest, ResponseHeader
-from esker.reporter import Reporter
+from esker.snapshots.reporter import Reporter
 
 OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"
 

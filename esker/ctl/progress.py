@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from esker.reporter import ProgressBar, Reporter
+from esker.snapshots.reporter import ProgressBar, Reporter
 
 if TYPE_CHECKING:
     from rich.progress import Progress

@@ -26,9 +26,9 @@ from esker.backup.rebuild import write_snapshot
 from esker.backup.times import revision_at
 from esker.client import BlockingClient, Unimplemented, rpcs
 from esker.ctl.progress import TERMINAL
+from esker.doctor.space_report import etcd_settings, file_report, member_report
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import RangeRequest
-from esker.space_report import etcd_settings, file_report, member_report
 
 FILE_SECONDS_MIN = 3000
 """Files whose modification times are closer than this were probably just copied."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from esker.advice import Severity
+from esker.analyzer.advice import Severity
 from esker.doctor.facts import MemberFacts, Wait
 from esker.doctor.problems import Check, Members, Problem, count_of, endpoints_of
 

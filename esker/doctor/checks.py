@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from esker import advice
-from esker.advice import (
+from esker.analyzer import advice
+from esker.analyzer.advice import (
     FULL_FRACTION,
     HISTORY_MAX,
     Severity,
@@ -19,8 +19,8 @@ from esker.doctor import availability
 from esker.doctor.facts import Headroom, MemberFacts, headroom
 from esker.doctor.problems import Check, Members, Problem, count_of, endpoints_of
 from esker.node.net.tls_expiry import CRITICAL_SECONDS, WARNING_SECONDS, format_time
-from esker.quantile import quantile, since
-from esker.units import human_bytes, human_duration
+from esker.node.runtime.quantile import quantile, since
+from esker.objects.units import human_bytes, human_duration
 
 PREFIX_FULL_FRACTION = 0.8
 LAG_MAX = 1000

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from esker.advice import FULL_IMMINENT_SECONDS
+from esker.analyzer.advice import FULL_IMMINENT_SECONDS
+from esker.node.runtime.quantile import Buckets
+from esker.objects.units import human_bytes, human_duration
 from esker.protocol.status import CONNECTION_LIMIT
-from esker.quantile import Buckets
-from esker.units import human_bytes, human_duration
 
 
 class PrefixLimit(NamedTuple):

@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from ipaddress import ip_address
 
-from esker.advice import Severity
+from esker.analyzer.advice import Severity
 from esker.client import AuthenticationFailed, BlockingClient, Error, Unimplemented, rpcs
 from esker.doctor.problems import Check, Problem
 from esker.protocol.messages import AuthenticateRequest, Member

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from esker.advice import Severity
+from esker.analyzer.advice import Severity
 from esker.doctor.facts import Headroom, MemberFacts
 
 Members = Sequence[MemberFacts]

@@ -27,7 +27,7 @@ from esker.protocol.messages import (
     MemberRequest,
     StatusResponse,
 )
-from esker.reporter import Reporter
+from esker.snapshots.reporter import Reporter
 
 LAG_MAX = 1000
 """A member is lagging if its applied index trails another member's by more than this."""

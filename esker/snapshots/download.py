@@ -6,6 +6,7 @@ import hashlib
 import os
 from typing import IO
 
+from esker.analyzer.truncation import DIGEST_BYTES, PAGE_BYTES
 from esker.client import (
     BlockingClient,
     Error,
@@ -15,9 +16,8 @@ from esker.client import (
     rpcs,
 )
 from esker.protocol.messages import StatusResponse
-from esker.reporter import SILENT, Reporter
 from esker.snapshots.errors import SnapshotError
-from esker.truncation import DIGEST_BYTES, PAGE_BYTES
+from esker.snapshots.reporter import SILENT, Reporter
 
 PROBE_SECONDS = 3.0
 """How long a member has to answer a health check, if the client has no timeout."""

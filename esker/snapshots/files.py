@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from esker.analyzer.truncation import TruncatedFile, check_complete, digests
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.files import read_file
@@ -24,7 +25,6 @@ from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError
-from esker.truncation import TruncatedFile, check_complete, digests
 
 _ROW_KEY = struct.Struct(">qcq")
 _CANNOT_SYNC = errno.EACCES, errno.EBADF, errno.EINVAL, errno.ENOSYS, errno.ENOTSUP

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from operator import attrgetter
 from typing import NamedTuple
 
-from esker.advice import FULL_FRACTION
+from esker.analyzer.advice import FULL_FRACTION
 from esker.backup.catalog import Catalog
 from esker.backup.destination import open_destination
 from esker.backup.errors import UnknownTime
@@ -18,7 +18,7 @@ from esker.backup.times import describe_history, revision_at
 from esker.client import BlockingClient, Compacted, KeyValue, PermissionDenied, rpcs
 from esker.client.codec import decode
 from esker.protocol.messages import RangeRequest, ResponseHeader
-from esker.reporter import SILENT, ProgressBar, Reporter
+from esker.snapshots.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
 from esker.undo.plan import Change, LeaseOptions, Plan, make_plan
 from esker.undo.saved import Origin, load

@@ -14,12 +14,12 @@ from typing import Any, Protocol
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.memory import Account
 from esker.node.traffic.keys import main_operation, operations, printable
+from esker.objects.units import human_duration
 from esker.protocol import messages as m
 from esker.protocol.errors import NoSpace, TooManyRequests
 from esker.protocol.fields import FieldKind, fields_of
 from esker.protocol.rpcs import RPCS
 from esker.protocol.status import status_of
-from esker.units import human_duration
 
 log = logging.getLogger("esker.calls")
 

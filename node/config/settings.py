@@ -15,7 +15,7 @@ from typing import Any
 
 from esker.node.config import values
 from esker.node.runtime.logs import Rotation
-from esker.units import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
+from esker.protocol.quota_sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
 
 ELECTION_TIMEOUT_MAX_MS = 50_000
 REQUEST_BYTES_MAX = 32 << 20

@@ -14,7 +14,7 @@ from esker.node.config import values
 from esker.node.config.etcd_flags import ONLY_ESKER, OTHER_DEFAULTS, UNUSED
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.logs import Rotation
-from esker.units import human_duration
+from esker.objects.units import human_duration
 
 _USAGE = """\
 Usage: esker [flags]            start a member

@@ -8,6 +8,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from esker.analyzer.truncation import digests
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, MvccError
 from esker.mvcc.lmdb.files import batches, verify
@@ -27,7 +28,6 @@ from esker.node.files.bootstrap import (
 from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, WalState, replay_directory
-from esker.truncation import digests
 
 
 class Verdict(NamedTuple):

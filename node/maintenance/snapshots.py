@@ -27,8 +27,8 @@ from esker.mvcc.lmdb.view import Copy
 from esker.node.maintenance import converter
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
+from esker.objects.units import human_bytes
 from esker.protocol.errors import CopyFailed, TooManyRequests
-from esker.units import human_bytes
 
 log = logging.getLogger("esker.maintenance")
 

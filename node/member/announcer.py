@@ -1,13 +1,8 @@
-"""Tells the supervisor of an embedded member (`esker.supervisor`) how far the member has come.
-
-Each change is one JSON object on a line of stdout, with the fields of `esker.supervisor.State`.
-"""
+"""Tells the program that has launched a member how far it has come."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
-from contextlib import suppress
 
 from esker.node.config.settings import NodeConfig
 from esker.node.config.values import unix_path
@@ -15,21 +10,22 @@ from esker.node.identity.advice import Advice
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import open_waiting_port
 from esker.node.runtime.feature import Feature
+from esker.node.runtime.lifeline import Lifeline, Progress
 from esker.node.server.server import HttpServer
 
 
 class Announcer(Feature):
-    def __init__(self) -> None:
+    def __init__(self, lifeline: Lifeline) -> None:
+        self._lifeline = lifeline
         self._parts: Parts | None = None
-        self._is_serving = False
-        self._announced: dict[str, object] = {}
-        self._announce(is_listening=False, is_ready=False)
+        self._progress = Progress()
+        lifeline.send(self._progress)  # This process may have served before it restarted itself.
 
     async def open_waiting_port(
         self, config: NodeConfig, advice: Callable[[], Advice]
     ) -> HttpServer:
         port = await open_waiting_port(config, advice)
-        self._announce(is_listening=True)
+        self._announce(self._progress._replace(is_listening=True))
         return port
 
     def follow(self, parts: Parts) -> None:
@@ -37,11 +33,12 @@ class Announcer(Feature):
         parts.features.append(self)
 
     def serving(self) -> None:
-        self._is_serving = True
-        self.sweep()
-        self._announce(is_listening=True)
+        self._announce(self._observed(self._progress._replace(is_listening=True, is_serving=True)))
 
     def sweep(self) -> None:
+        self._announce(self._observed(self._progress))
+
+    def _observed(self, progress: Progress) -> Progress:
         assert self._parts is not None
         consensus, members = self._parts.consensus, self._parts.replica.applier.members
         others = [
@@ -52,11 +49,10 @@ class Announcer(Feature):
             if consensus.member_id != member.ID and not unix_path(url)
         ]
         own = members.get(consensus.member_id)
-        is_ready = self._is_serving and consensus.leader and own and not own.isLearner
-        self._announce(is_ready=bool(is_ready), others=others)
+        is_ready = progress.is_serving and consensus.leader and own and not own.isLearner
+        return progress._replace(is_ready=bool(is_ready), others=others)
 
-    def _announce(self, **fields: object) -> None:
-        if (announced := self._announced | fields) != self._announced:
-            self._announced = announced
-            with suppress(BrokenPipeError):  # The supervisor is gone, so this process is exiting.
-                print(json.dumps(announced), flush=True)
+    def _announce(self, progress: Progress) -> None:
+        if progress != self._progress:
+            self._progress = progress
+            self._lifeline.send(progress)

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from esker.node.activity.observer import LATENCY_BOUNDS, Observer
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histogram, Histograms
+from esker.node.runtime.quantile import Buckets, quantile, since
 from esker.node.server.counters import ApiCounters
 from esker.protocol.status import OK
-from esker.quantile import Buckets, quantile, since
 
 STEP_SECONDS = 10
 RINGS = {"hour": (1, 360), "day": (12, 720)}

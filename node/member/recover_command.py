@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from esker.analyzer.truncation import digests
 from esker.mvcc.errors import MvccError
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
@@ -38,7 +39,6 @@ from esker.node.net.peer_sockets import ResolvingSockets, peer_sockets
 from esker.node.net.tls import peer_dialer
 from esker.node.runtime import logs
 from esker.raft.net.discovery import Discovery
-from esker.truncation import digests
 
 UNIT_FILE = "/etc/esker/esker.env"
 CONNECT_SECONDS = 5.0

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -20,6 +21,9 @@ from esker.node.runtime.children import run_child
 from esker.protocol.console_messages import JobRequest, JobResponse
 from esker.protocol.errors import InvalidArgument, TooManyRequests
 from esker.protocol.status import HTTP_STATUS, INTERNAL, RequestFailed
+
+if TYPE_CHECKING:  # A member must not load the client, but import-linter has to see this.
+    import esker.ctl.ui.jobs  # noqa: F401
 
 COMMAND = (sys.executable, "-P", "-m", "esker.ctl.ui.jobs")
 JOBS_MAX = 2

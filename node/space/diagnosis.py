@@ -20,8 +20,8 @@ from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature
 from esker.node.space.reports import SpaceReports
+from esker.objects.units import human_bytes
 from esker.protocol.errors import ApplyError
-from esker.units import human_bytes
 
 log = logging.getLogger("esker.space")
 

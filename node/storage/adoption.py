@@ -45,11 +45,11 @@ from esker.node.files.etcd_files.wal import SEGMENT_NAME, is_etcd_segment, segme
 from esker.node.files.restore import first_generation
 from esker.node.runtime.failpoint import Hit, ignore
 from esker.node.storage.damage import WAL_BYTES, read_note, write_note
+from esker.objects.units import human_bytes
 from esker.protocol.messages import Member
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.wal import Wal
-from esker.units import human_bytes
 
 log = logging.getLogger("esker.adoption")
 

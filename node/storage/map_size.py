@@ -6,7 +6,7 @@ import resource
 import sys
 
 from esker.node.runtime.process import soft_limit
-from esker.units import NO_QUOTA_BYTES
+from esker.protocol.quota_sizes import NO_QUOTA_BYTES
 
 _MAP_BYTES_MIN = 128 << 30
 """Minimum LMDB map size, whatever the quota.

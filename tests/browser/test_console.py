@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from esker.units import human_bytes
+from esker.objects.units import human_bytes
 from tests.browser.page import Page
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Self
 
 from esker import testing
-from esker.launcher import STOP_SECONDS
 from esker.node.runtime.failpoint import EXIT_CODE
+from esker.process.launcher import STOP_SECONDS
 from esker.testing import free_port
 from tests.cluster.client import NO_RESPONSE, ApiError, Client
 

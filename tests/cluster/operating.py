@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from esker.launcher import COMMAND, initial_cluster
+from esker.process.launcher import COMMAND, initial_cluster
 from tests.cluster import eskerctl
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
 from tests.cluster.storage_faults import WRITES, all_vote, read

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from esker.launcher import initial_cluster
+from esker.process.launcher import initial_cluster
 from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError, Client
 from tests.cluster.harness import Cluster, Member

@@ -14,9 +14,9 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from esker.launcher import COMMAND, initial_cluster
 from esker.node.files.restore import SAFE_BUMP
 from esker.node.runtime.failpoint import ADOPTION_FAILPOINTS, EXIT_CODE
+from esker.process.launcher import COMMAND, initial_cluster
 from tests.cluster.backups import ModelWriter, restore_into, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run

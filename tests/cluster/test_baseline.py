@@ -12,7 +12,7 @@ import pytest
 import esker
 from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, LockBusy, QueueEmpty, Rejected
-from esker.launcher import initial_cluster
+from esker.process.launcher import initial_cluster
 from tests import baseline
 from tests.cluster import eskerctl
 from tests.cluster.client import ApiError, Client, b64

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from esker.launcher import initial_cluster
+from esker.process.launcher import initial_cluster
 from tests import baseline
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import run

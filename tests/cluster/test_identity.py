@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.launcher import initial_cluster
+from esker.process.launcher import initial_cluster
 from tests.cluster import eskerctl
 from tests.cluster.backups import BackupProcess
 from tests.cluster.client import ApiError, b64

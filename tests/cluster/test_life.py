@@ -19,7 +19,7 @@ import pytest
 
 import esker
 from esker.client import BlockingClient, Compacted, Error, LockBusy, LockLost, NoSpace, rpcs
-from esker.launcher import COMMAND, initial_cluster
+from esker.process.launcher import COMMAND, initial_cluster
 from tests.baseline.release import check_out
 from tests.cluster import eskerctl
 from tests.cluster.backups import BackupProcess

@@ -240,23 +240,35 @@ def test_the_client_installs_from_git_into_a_folder(tmp_path: Path) -> None:
     use_client("env", "PYTHONPATH=folder", new_environment(tmp_path), cwd=tmp_path)
 
 
-@pytest.mark.parametrize("order", [1, -1], ids=["client last", "client first"])
-def test_both_distributions_work_together(
-    archives: Path, client_archives: Path, tmp_path: Path, order: int
+@pytest.mark.parametrize(
+    ("order", "removed"), [(1, "esker-client"), (-1, "esker")], ids=["client last", "client first"]
+)
+def test_either_distribution_can_be_removed(
+    archives: Path, client_archives: Path, tmp_path: Path, order: int, removed: str
 ) -> None:
     wheels = [*archives.glob("*.whl"), *client_archives.glob("*.whl")]
     python = new_environment(tmp_path, *wheels[::order])
     assert "Build: compiled" in run(python.with_name("esker"), "--version", cwd=tmp_path)
-    run(python.with_name("esker"), "local", "--demo", cwd=tmp_path)
+    run(*PIP, "--python", python, "uninstall", "--yes", removed, cwd=tmp_path)
+    if removed == "esker":
+        use_client(python, cwd=tmp_path)
+    else:
+        run(python.with_name("esker"), "local", "--demo", cwd=tmp_path)
 
 
-@pytest.mark.parametrize("order", [1, -1], ids=["client last", "client first"])
-def test_distributions_of_different_commits_refuse_to_run(
-    archives: Path, tmp_path: Path, order: int
+def test_the_client_does_not_hide_an_editable_install(
+    client_archives: Path, tmp_path: Path
 ) -> None:
     copy_source(source := tmp_path / "source")
-    with (source / "esker/protocol/http2/frames.py").open("a") as file:
-        file.write("ADDED_LATER = True\n")
-    python = new_environment(tmp_path, *[*archives.glob("*.whl"), source / "esker-client"][::order])
-    with pytest.raises(AssertionError, match="have overwritten each other"):
-        run(python, "-c", "import esker", cwd=tmp_path)
+    python = new_environment(tmp_path, *client_archives.glob("*.whl"))
+    run(*PIP, "--python", python, "install", "--no-deps", "--editable", source, cwd=tmp_path)
+    assert str(source) in run(
+        python, "-c", "import esker.raft as r; print(r.__file__)", cwd=tmp_path
+    )
+
+
+def test_a_program_with_the_client_can_be_frozen(client_archives: Path, tmp_path: Path) -> None:
+    python = new_environment(tmp_path, *client_archives.glob("*.whl"), "pyinstaller")
+    (tmp_path / "app.py").write_text("import esker; print(esker.connect().endpoints[0])")
+    run(python.with_name("pyinstaller"), "app.py", cwd=tmp_path)
+    assert "2379" in run(tmp_path / "dist/app/app", cwd=tmp_path)

@@ -20,7 +20,7 @@ import pytest
 
 import esker
 from esker.client import rpcs
-from esker.embedded import EmbeddedMember
+from esker.process.embedded import EmbeddedMember
 from tests.cluster.harness import ROOT, free_port, wait_until
 
 Program = subprocess.Popen[str]

@@ -27,7 +27,8 @@ from esker.client import (
 )
 from esker.client import messages as m
 from esker.snapshots.errors import SnapshotError
-from esker.testing import PORTS, Cluster, Member, StartFailed, free_port
+from esker.testing import Cluster, Member, StartFailed, free_port
+from esker.testing.ports import PORTS
 from tests.cluster.harness import wait_until
 
 
@@ -50,7 +51,7 @@ def test_plugin_imports_neither_the_server_nor_the_members() -> None:
     """Every pytest run in the user's environment loads the plugin."""
     show = "import sys, esker.pytest_plugin; print(*(m for m in sys.modules if m[:5] == 'esker'))"
     done = subprocess.run([sys.executable, "-c", show], capture_output=True, text=True, check=True)
-    assert sorted(done.stdout.split()) == ["esker", "esker.distributions", "esker.pytest_plugin"]
+    assert sorted(done.stdout.split()) == ["esker", "esker.pytest_plugin"]
 
 
 def test_clear_deletes_all_traces_of_a_test(cluster: Cluster) -> None:
@@ -127,7 +128,9 @@ def test_others_elect_a_leader_when_theirs_is_paused(monkeypatch: pytest.MonkeyP
     with Cluster(3) as cluster:
         old = cluster.leader()
         with old.paused(), monkeypatch.context() as patch:
-            patch.setattr(old, "_connect", lambda: pytest.fail("a paused member never responds"))
+            patch.setattr(
+                old, "admin_client", lambda: pytest.fail("a paused member never responds")
+            )
             assert cluster.leader() is not old
         cluster.clear()
         assert [keys(member) for member in cluster] == [0, 0, 0]
@@ -236,7 +239,7 @@ def test_members_end_when_the_tests_are_killed() -> None:
 def test_a_cluster_starts_again_if_a_port_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         ports = itertools.chain([taken.getsockname()[1]], iter(free_port, None))
-        monkeypatch.setattr("esker.testing.free_port", ports.__next__)
+        monkeypatch.setattr("esker.testing.member.free_port", ports.__next__)
         with pytest.warns(UserWarning, match="a port was taken"), Cluster() as cluster:
             assert keys(cluster[0]) == 0
 
@@ -248,7 +251,7 @@ def test_the_ports_of_the_compose_file_stay_free() -> None:
 
 
 def test_another_test_run_skips_a_port_that_is_not_bound_yet() -> None:
-    program = f"from esker import testing; testing.PORTS = [{free_port()}]; testing.free_port()"
+    program = f"from esker.testing import ports; ports.PORTS = [{free_port()}]; ports.free_port()"
     done = subprocess.run(
         [sys.executable, "-c", program],
         env=os.environ | {"PYTEST_XDIST_WORKER_COUNT": "1"},
@@ -256,7 +259,7 @@ def test_another_test_run_skips_a_port_that_is_not_bound_yet() -> None:
         text=True,
         check=False,
     )
-    assert "StartFailed: no free port" in done.stderr
+    assert "OSError: no free port" in done.stderr
 
 
 def listening(port: int) -> bool:

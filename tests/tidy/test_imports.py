@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 import ast
+import re
 from graphlib import CycleError, TopologicalSorter
 
 import pytest
 
-from tests.tidy.source import IN_ONE_PROCESS, PACKAGES, Module, all_modules, below, imports, modules
+from tests.tidy.source import (
+    IN_ONE_PROCESS,
+    PACKAGES,
+    Module,
+    all_modules,
+    below,
+    imports,
+    modules,
+    short,
+)
 
 pytestmark = IN_ONE_PROCESS
 
@@ -91,3 +101,10 @@ VAGUE = {"utils", "util", "common", "helpers", "helper", "base", "misc"}
 def test_no_vague_names() -> None:
     vague = [module.name for module in all_modules() if VAGUE & set(module.name.split("."))]
     assert vague == []
+
+
+def test_a_module_that_is_started_by_name_is_also_imported() -> None:
+    """Otherwise import-linter would miss that dependency."""
+    for module in modules(*PACKAGES):
+        started = {short(name) for name in re.findall(r'"-m", "([\w.]+)"', module.text)}
+        assert not started or started <= {name for name, _ in imports(module)}, module.path

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.local import LocalError, read_flags, read_members
+from esker.process.local import LocalError, read_flags, read_members
 from tests.tidy.source import ROOT
 
 GOOD = """

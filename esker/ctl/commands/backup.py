@@ -68,8 +68,8 @@ from esker.ctl.progress import TERMINAL
 from esker.node.files.restore import BUMP_MAX, SAFE_BUMP, RestoreError
 from esker.node.runtime.interpreter import share_one_heap
 from esker.objects.quoting import quoted
+from esker.objects.units import human_duration
 from esker.raft.net.sockets import dual_stack_socket
-from esker.units import human_duration
 
 PROBE_SECONDS = 2.0
 """The default timeout of `run`, after which it tries the next member."""

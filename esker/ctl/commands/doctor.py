@@ -13,7 +13,7 @@ from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
 from esker.doctor.facts import Headroom
 from esker.doctor.survey import Diagnosis, diagnose
-from esker.units import human_bytes
+from esker.objects.units import human_bytes
 
 
 @click.command("doctor", cls=Command)

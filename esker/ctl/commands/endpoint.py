@@ -21,6 +21,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import BLANK, Bare, Field, as_json, emit, header_fields, human_seconds
 from esker.ctl.parsing import Group
+from esker.objects.units import human_bytes
 from esker.protocol.messages import (
     AlarmType,
     DowngradeInfo,
@@ -28,7 +29,6 @@ from esker.protocol.messages import (
     HashKVResponse,
     StatusResponse,
 )
-from esker.units import human_bytes
 
 Result = TypeVar("Result")
 

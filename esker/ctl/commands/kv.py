@@ -47,7 +47,7 @@ from esker.protocol.messages import (
     RangeRequest,
     RangeResponse,
 )
-from esker.reporter import SILENT
+from esker.snapshots.reporter import SILENT
 
 ORDERS = {"": SortOrder.NONE, "ASCEND": SortOrder.ASCEND, "DESCEND": SortOrder.DESCEND}
 TARGETS = {

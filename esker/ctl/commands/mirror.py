@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from esker.client import BlockingClient, Error, Settings, connect_blocking
+from esker.ctl.mirroring import Mirror
 from esker.ctl.options import (
     BAD_ARGUMENTS,
     INTERRUPTED,
@@ -24,7 +25,6 @@ from esker.ctl.options import (
 )
 from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
-from esker.mirror import Mirror
 
 REPORT_SECONDS = 30.0
 

@@ -14,9 +14,10 @@ from esker.ctl.options import BAD_ARGUMENTS, fail, new_client, parse_size
 from esker.ctl.output import Field, as_json, emit, header_fields
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
+from esker.objects.units import human_bytes
 from esker.protocol.messages import QuotaAction, QuotaRequest, QuotaResponse
 from esker.protocol.quota_messages import PrefixQuotaRequest, PrefixQuotaResponse, PrefixUsage
-from esker.units import NO_QUOTA_BYTES, human_bytes
+from esker.protocol.quota_sizes import NO_QUOTA_BYTES
 
 _POLL_SECONDS = 0.2
 _UNITLESS_MIN = 1000

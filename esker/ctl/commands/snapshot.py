@@ -29,6 +29,7 @@ from esker.node.files.restore import (
     revision_by_clock,
 )
 from esker.node.files.verification import verify_backup, verify_member
+from esker.objects.units import human_bytes
 from esker.raft.wal.replay import NewerWal
 from esker.snapshots.download import choose_endpoint, download
 from esker.snapshots.file_hash import hash_file
@@ -38,7 +39,6 @@ from esker.snapshots.files import (
     require_complete,
     summarize,
 )
-from esker.units import human_bytes
 
 
 @click.group("snapshot", cls=Group)

@@ -11,7 +11,7 @@ from itertools import chain
 
 import click
 
-from esker.advice import FULL_FRACTION
+from esker.analyzer.advice import FULL_FRACTION
 from esker.analyzer.explain import explain
 from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, add_growth
@@ -39,8 +39,8 @@ from esker.ctl.since import Present, from_backup, from_file, from_history, read_
 from esker.ctl.ui.page import page_of
 from esker.ctl.views.space import finding_lines, show_report, show_steps
 from esker.doctor.recovery import MemberState, NotReady, Recovery
-from esker.space_report import add_times, cluster_report, file_report, temporary_snapshot
-from esker.units import human_bytes
+from esker.doctor.space_report import add_times, cluster_report, file_report, temporary_snapshot
+from esker.objects.units import human_bytes
 
 FINDINGS_SHOWN = 3
 

@@ -26,7 +26,7 @@ from esker.ctl.output import emit
 from esker.ctl.parsing import Command
 from esker.doctor.activity import measure
 from esker.node.traffic.report import COLUMNS, ROWS, WINDOW_SECONDS, Report, Row
-from esker.units import human_bytes
+from esker.objects.units import human_bytes
 
 _WIDTH = 140
 """Of output that does not go to a terminal."""

@@ -26,10 +26,10 @@ from esker.ctl.ui import jobs
 from esker.ctl.ui.source import About, Handler, Report, Reports, in_thread
 from esker.doctor.activity import measure
 from esker.doctor.locate import MemberUnreachable, locate
+from esker.doctor.space_report import etcd_settings
 from esker.protocol import messages as m
 from esker.protocol.console_messages import JobRequest, JobResponse, TopResponse
 from esker.snapshots.download import download
-from esker.space_report import etcd_settings
 
 _QUICK: tuple[rpcs.Rpc[Any, Any], ...] = (
     *(rpcs.RANGE, rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN),

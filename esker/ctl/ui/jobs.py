@@ -15,14 +15,14 @@ import msgspec
 
 from esker.client import BlockingClient, Error, KeyValue, Unavailable, connect_blocking
 from esker.doctor.recovery import NotReady, Recovery
+from esker.objects.units import human_bytes
 from esker.protocol.console_messages import JobRequest
 from esker.protocol.messages import RangeRequest
 from esker.protocol.rpcs import RANGE
 from esker.protocol.status import INVALID_ARGUMENT, OUT_OF_RANGE
-from esker.reporter import SILENT
+from esker.snapshots.reporter import SILENT
 from esker.undo.plan import Action, LeaseOptions, Reason, make_plan
 from esker.undo.writer import Writer, batches
-from esker.units import human_bytes
 
 KEYS_MAX, BYTES_MAX = 1000, 16 << 20
 """A job runs on the member's machine, outside its memory budget."""

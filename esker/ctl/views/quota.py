@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from esker.units import human_bytes
+from esker.objects.units import human_bytes
 
 
 def explanation(facts: Mapping[str, str]) -> str:

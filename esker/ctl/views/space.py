@@ -18,7 +18,7 @@ from esker.analyzer.wording import shortened
 from esker.backup.moments import show_time
 from esker.ctl.output import emit
 from esker.objects.display import one_line
-from esker.units import human_bytes, human_duration
+from esker.objects.units import human_bytes, human_duration
 
 BAR_WIDTH = 24
 ROWS_SHOWN = 10

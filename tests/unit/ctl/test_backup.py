@@ -41,7 +41,7 @@ from esker.node.api.timeline import Timeline
 from esker.node.codec.protobuf_reader import reader
 from esker.node.files.etcd_files.rows import EtcdKeyValue, EtcdLease
 from esker.protocol.codec.protobuf import writer
-from esker.reporter import SILENT
+from esker.snapshots.reporter import SILENT
 from tests.cluster.backups import keys_in
 from tests.unit.mvcc.backends import quick_folder
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from esker.advice import FULL_SOON_SECONDS, Severity
+from esker.analyzer.advice import FULL_SOON_SECONDS, Severity
 from esker.doctor import checks
 from esker.doctor.facts import MemberFacts, PrefixLimit, Wait, headroom
 from esker.doctor.problems import Check, Problem

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from esker.advice import Severity
+from esker.analyzer.advice import Severity
 from esker.doctor import peer_port
 from esker.protocol.messages import Member
 

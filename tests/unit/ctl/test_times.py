@@ -10,8 +10,8 @@ import pytest
 from esker.backup.moments import parse_moment, show_time
 from esker.backup.times import UnknownTime, resolve
 from esker.ctl.views.space import finding_lines
+from esker.doctor.space_report import add_times
 from esker.node.api.timeline import Timeline
-from esker.space_report import add_times
 
 TIMELINE = Timeline([(1000, 5), (1001, 9), (1400, 9), (1401, 10), (1900, 50), (1901, 51)])
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from esker.mvcc.errors import Compacted
-from esker.node.api.error_page import ADVICE, page
 from esker.protocol import errors as apply_errors
 from esker.protocol import status as errors
 from esker.protocol.status import STATUSES, ErrorStatus, opaque_status, status_of
+from tests.docs.error_page import ADVICE, page
 
 PREFIX_FULL = apply_errors.PrefixQuotaExceeded(b"/a/", "keys", 10, 9)
 
@@ -72,6 +72,6 @@ def test_each_error_has_advice() -> None:
 def test_the_page_is_up_to_date() -> None:
     """The page pins each message, code and HTTP status. They are etcd's, and clients match on them.
 
-    To regenerate it: `python -m esker.node.api.error_page > docs/errors.md`.
+    To regenerate it: `python -m tests.docs.error_page > docs/errors.md`.
     """
     assert (DOCS / "errors.md").read_text() == page() + "\n"

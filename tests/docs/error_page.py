@@ -1,4 +1,4 @@
-"""Generates docs/errors.md: `python -m esker.node.api.error_page`."""
+"""Generates docs/errors.md: `python -m tests.docs.error_page`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from esker.protocol.status import (
 _PAGE = """\
 # Errors
 
-<!-- `python -m esker.node.api.error_page` prints this page. -->
+<!-- `python -m tests.docs.error_page` prints this page. -->
 
 Error messages and codes are the same as etcd's. gRPC clients get the code, and HTTP/JSON clients
 also get the HTTP status. The errors are grouped by whether it is safe to retry.

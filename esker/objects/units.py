@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-DEFAULT_QUOTA_BYTES = 2 << 30
-NO_QUOTA_BYTES = (1 << 63) - 1
-"""The quota of a member that was started with `--quota-backend-bytes=-1`."""
 _WORDS = ("day", 86_400), ("hour", 3_600), ("minute", 60)
 _SUFFIXES = ("h", 3_600_000), ("m", 60_000), ("s", 1_000)
 

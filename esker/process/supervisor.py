@@ -1,7 +1,7 @@
 """The process between the programs that call `esker.serve` on a directory, and their member.
 
     program ─┐
-    program ─┼── <data-dir>/serve/control ── supervisor ── lifeline, stdout, stderr ── member
+    program ─┼── <data-dir>/serve/control ── supervisor ── lifeline, stderr ── member
     program ─┘
 
 One rule: the member runs for as long as any program is connected to the control socket. The
@@ -27,20 +27,20 @@ import sys
 import time
 import traceback
 import zlib
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from subprocess import PIPE
 from typing import IO, NamedTuple
 
-from esker.launcher import STOP_SECONDS, Backoff, MemberProcess, exit_reason
+from esker.process.launcher import READ_BYTES, STOP_SECONDS, Lines, MemberProcess
+from esker.process.restarts import RestartLoop, describe_end
 
-COMMAND = (sys.executable, "-P", "-m", "esker.supervisor")
 FOLDER, CONTROL, CLIENTS = "serve", "control", "clients"
 FOLDER_BYTES_MAX = 90
 """With a socket's name, this fits in the 104 bytes of macOS and the 108 of Linux."""
 BACKLOG_BYTES_MAX = 1 << 20
 """Log lines are dropped for a program that is this far behind."""
-READ_BYTES = 1 << 16
 TICK_SECONDS = 0.25
 CAUSE_LINES = 20
 
@@ -50,9 +50,7 @@ class State(NamedTuple):
 
     - `flags`: those of the program that started the supervisor.
     - `pid`: that of the member, or 0 while it is down.
-    - `is_listening`: it has opened its files and ports.
-    - `is_ready`: it is also a voter, with a leader.
-    - `others`: the client URLs of the other members.
+    - `is_listening`, `is_ready`, `others`: see `node.runtime.lifeline.Progress`.
     - `error`: why its last start failed, until one succeeds.
     """
 
@@ -60,19 +58,8 @@ class State(NamedTuple):
     pid: int = 0
     is_listening: bool = False
     is_ready: bool = False
-    others: tuple[str, ...] = ()
+    others: Sequence[str] = ()
     error: str = ""
-
-
-class Lines:
-    """Splits a stream into lines."""
-
-    def __init__(self) -> None:
-        self._rest = b""
-
-    def feed(self, data: bytes) -> list[str]:
-        *lines, self._rest = (self._rest + data).split(b"\n")
-        return [line.decode(errors="replace") for line in lines]
 
 
 def socket_folder(data_dir: Path) -> Path:
@@ -124,9 +111,8 @@ class Supervisor:
     """Runs one member for the connected programs.
 
     - `_programs`: the unsent bytes of each connection, oldest connection first.
-    - `_pipes`: the member's stdout and stderr, until each ends.
+    - `_stderr`: the member's, until it ends.
     - `_errors`: what the member's current process has logged as errors.
-    - `_start_at`: when to start the member, or None while it runs.
     """
 
     def __init__(self, data_dir: Path, flags: dict[str, str], listener: socket.socket) -> None:
@@ -140,11 +126,11 @@ class Supervisor:
         )
         self._member.flags = flags | {"log-format": "json"}
         self._state = State(flags)
-        self._backoff = Backoff()
+        self._restarts = RestartLoop(self._member, self._start, self._ended)
         self._programs: dict[socket.socket, bytearray] = {}
-        self._pipes: dict[IO[bytes], Lines] = {}
+        self._stderr: IO[bytes] | None = None
+        self._lines = Lines()
         self._errors: list[str] = []
-        self._start_at: float | None = 0.0
 
     def run(self, first: socket.socket) -> None:
         """Return once the last program has left and the member has stopped.
@@ -155,12 +141,10 @@ class Supervisor:
         self._add(first)
         control = self._control_inode()
         while self._poll([self._listener, *self._programs]):
-            if self._start_at is not None and time.monotonic() >= self._start_at:
-                if self._control_inode() != control:
-                    return  # The directory was replaced. The programs start again in the new one.
-                self._start()
-            elif self._start_at is None and not self._pipes:
-                self._schedule_restart()
+            if self._restarts.is_due and self._control_inode() != control:
+                return  # The directory was replaced. The programs start again in the new one.
+            if self._stderr is None:  # Until then, the reason for an exit may be unread.
+                self._restarts.step()
         self._stop()
 
     def _control_inode(self) -> int:
@@ -169,55 +153,53 @@ class Supervisor:
         return 0
 
     def _start(self) -> None:
-        self._backoff.started()
-        try:
-            make_folder(self._data_dir)
-            self._member.launch({"_ESKER_EMBEDDED": "1"}, output=PIPE)
-        except OSError as error:
-            self._start_at = time.monotonic() + self._backoff.next_delay()
-            self._log("error", f"cannot start the member: {error}")
-            self._publish(self._state._replace(error=str(error)))
-            return
+        make_folder(self._data_dir)
+        self._member.launch({"_ESKER_EMBEDDED": "1"}, errors=PIPE)
         process = self._member.process
-        assert process and process.stdout and process.stderr
-        self._pipes = {process.stdout: Lines(), process.stderr: Lines()}
-        self._errors, self._start_at = [], None
+        assert process is not None
+        self._stderr, self._lines, self._errors = process.stderr, Lines(), []
         self._publish(self._state._replace(pid=process.pid))
 
-    def _schedule_restart(self) -> None:
-        code, delay = self._member.wait_exit(), self._backoff.next_delay()
-        self._start_at = time.monotonic() + delay
+    def _ended(self, cause: int | OSError, delay: float) -> None:
         state = self._state._replace(pid=0, is_listening=False, is_ready=False)
-        # A signal from outside says nothing about the next start.
-        if not self._state.is_listening and code not in (0, -signal.SIGKILL, -signal.SIGTERM):
-            state = state._replace(error="\n".join(self._errors) or exit_reason(code))
+        if isinstance(cause, OSError):
+            self._log("error", f"cannot start the member: {cause}")
+            state = state._replace(error=str(cause))
+        elif self._state.is_listening or cause in (0, -signal.SIGKILL, -signal.SIGTERM):
+            # A signal from outside says nothing about the next start.
+            reason = describe_end(cause)
+            self._log("warn", f"the member exited ({reason}); restarting in {delay:g} s")
         else:
-            self._log("warn", f"the member exited ({exit_reason(code)}); restarting in {delay:g} s")
+            state = state._replace(error="\n".join(self._errors) or describe_end(cause))
         self._publish(state)
 
     def _stop(self) -> None:
         if self._member.running:
             self._member.send_signal(signal.SIGTERM)
         deadline = time.monotonic() + STOP_SECONDS
-        while self._pipes and time.monotonic() < deadline:
+        while self._stderr and time.monotonic() < deadline:
             self._poll([])
-        if self._pipes:
+        if self._stderr:
             self._log("warn", "the member did not stop in time; killing it")
         self._member.kill()
 
     def _poll(self, sockets: list[socket.socket]) -> bool:
         """Wait for events and handle them. Return False if the last program has left."""
         behind = [program for program, unsent in self._programs.items() if unsent]
-        timeout = 0 if self._start_at == 0 else TICK_SECONDS
-        sources: list[socket.socket | IO[bytes]] = [*sockets, *self._pipes]
+        timeout = 0 if self._restarts.is_due else TICK_SECONDS
+        sources: list[socket.socket | IO[bytes]] = [*sockets]
+        if self._stderr and self._member.lifeline:
+            sources += [self._member.lifeline, self._stderr]
         readable, writable, _ = select.select(sources, behind, [], timeout)
         for program in writable:
             self._flush(program)
         for source in readable:
             if source is self._listener:
                 self._add(self._listener.accept()[0])
+            elif source is self._member.lifeline:
+                self._read_progress()
             elif not isinstance(source, socket.socket):
-                self._read(source)
+                self._read_log(source)
             elif len(self._programs) == 1:
                 return False
             else:
@@ -225,21 +207,27 @@ class Supervisor:
                 source.close()
         return True
 
-    def _read(self, pipe: IO[bytes]) -> None:
-        assert self._member.process is not None
-        data = os.read(pipe.fileno(), READ_BYTES)
-        for line in self._pipes[pipe].feed(data):
-            if pipe is self._member.process.stderr:
-                level, text = read_log_line(line)
-                if level in ("error", "fatal"):
-                    self._errors = [*self._errors, text][-CAUSE_LINES:]
-                self._log(level, text)
-            elif line.startswith('{"is_listening"'):  # A site hook may print here too.
-                state = self._state._replace(**json.loads(line))
-                self._publish(state._replace(error="") if state.is_listening else state)
+    def _read_progress(self) -> None:
+        is_listening, _, is_ready, others = self._member.progress()
+        state = self._state._replace(
+            is_listening=is_listening,
+            is_ready=is_ready,
+            others=others or self._state.others,  # A member that is starting knows none yet.
+            error="" if is_listening else self._state.error,
+        )
+        if state != self._state:
+            self._publish(state)
+
+    def _read_log(self, stderr: IO[bytes]) -> None:
+        data = os.read(stderr.fileno(), READ_BYTES)
+        for line in self._lines.feed(data):
+            level, text = read_log_line(line)
+            if level in ("error", "fatal"):
+                self._errors = [*self._errors, text][-CAUSE_LINES:]
+            self._log(level, text)
         if not data:
-            del self._pipes[pipe]
-            pipe.close()
+            self._stderr = None
+            stderr.close()
 
     def _add(self, program: socket.socket) -> None:
         program.setblocking(False)

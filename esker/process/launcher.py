@@ -1,37 +1,47 @@
 """Runs a member as a child process, for `esker local`, `esker.testing` and `esker.serve`.
 
-The child exits when its parent does, even if the parent is killed: it holds the read end of a pipe
-(the lifeline) whose write end only the parent has.
+The child exits when its parent does, and says how far it has come (`node.runtime.lifeline`).
 """
 
 from __future__ import annotations
 
-import os
+import json
 import signal
+import socket
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
 
-from esker.node.runtime import interpreter
+from esker import node
+from esker.node.runtime import interpreter, lifeline
+from esker.node.runtime.lifeline import Progress
 
 # -P keeps the working directory off sys.path, where it could shadow our imports.
-COMMAND = (sys.executable, "-P", "-m", __name__)
-LIFELINE_VARIABLE = "ESKER_LIFELINE_FD"
+COMMAND = (sys.executable, "-P", "-m", node.__name__)
 STOP_SECONDS = 20.0
-BACKOFF_INITIAL_SECONDS, BACKOFF_MAX_SECONDS = 0.5, 15.0
-BACKOFF_RESET_SECONDS = 30.0
-"""A member that has run this long gets the initial backoff again."""
+POLL_SECONDS = 0.01
+READ_BYTES = 1 << 16
+
+
+class Lines:
+    """Splits a stream into lines."""
+
+    def __init__(self) -> None:
+        self._rest = b""
+
+    def feed(self, data: bytes) -> list[str]:
+        *lines, self._rest = (self._rest + data).split(b"\n")
+        return [line.decode(errors="replace") for line in lines]
 
 
 class MemberProcess:
     """A member's addresses and files, and the process that currently runs it.
 
     Changes to the attributes take effect at the next `launch`. `flags` override the flags that are
-    derived from the other attributes.
+    derived from the other attributes. `lifeline` is readable when the process has made progress.
     """
 
     command: tuple[str, ...] = COMMAND
@@ -46,7 +56,8 @@ class MemberProcess:
         self.log_path = log_path
         self.flags: dict[str, str] = {}
         self.process: subprocess.Popen[bytes] | None = None
-        self._lifeline: BinaryIO | None = None
+        self.lifeline: socket.socket | None = None
+        self._progress, self._lines = Progress(), Lines()
 
     @property
     def running(self) -> bool:
@@ -72,31 +83,48 @@ class MemberProcess:
         """Return the complete command line."""
         return [*self.command, *self.options()]
 
-    def launch(self, environment: Mapping[str, str] | None = None, *, output: int = 0) -> None:
+    def launch(self, environment: Mapping[str, str] | None = None, *, errors: int = 0) -> None:
         """Start the process with extra environment variables, without waiting for it to serve.
 
-        Its stdout and stderr go to `log_path`, unless `output` is given, such as `subprocess.PIPE`.
+        Its output goes to `log_path`. With `errors`, such as `subprocess.PIPE`, stderr goes there.
         """
         assert not self.running, f"{self.name} is already running"
         self._close_lifeline()
-        read_end, write_end = os.pipe()
-        self._lifeline = os.fdopen(write_end, "wb")
-        with os.fdopen(read_end, "rb"), self.log_path.open("ab") as log:
+        self.lifeline, theirs = socket.socketpair()
+        self.lifeline.setblocking(False)
+        theirs.setblocking(True)  # The program may have set a default timeout.
+        self._progress, self._lines = Progress(), Lines()
+        with theirs, self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 self.arguments(),
                 env={
                     **child_environment(),
-                    LIFELINE_VARIABLE: str(read_end),
+                    lifeline.VARIABLE: str(theirs.fileno()),
                     **(environment or {}),
                 },
                 stdin=subprocess.DEVNULL,
-                stdout=output or log,
-                stderr=output or log,
-                pass_fds=[read_end],
+                stdout=log,
+                stderr=errors or log,
+                pass_fds=[theirs.fileno()],
                 # Ctrl-C should reach only the parent, which then stops its members. Another
                 # command may ignore the lifeline, so it stays in the parent's process group.
                 process_group=0 if self.command == COMMAND else None,
             )
+
+    def progress(self) -> Progress:
+        """Return the last that the process has said. This does not block."""
+        with suppress(BlockingIOError, ConnectionResetError):
+            while self.lifeline and (data := self.lifeline.recv(READ_BYTES)):
+                for line in self._lines.feed(data):
+                    self._progress = Progress(*json.loads(line))
+        return self._progress
+
+    def wait_until(self, has_come: Callable[[Progress], bool], seconds: float) -> bool:
+        """Return whether the process has come that far in time, and has not exited."""
+        deadline = time.monotonic() + seconds
+        while self.running and not has_come(self.progress()) and time.monotonic() < deadline:
+            time.sleep(POLL_SECONDS)
+        return self.running and has_come(self.progress())
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process, unless it has exited."""
@@ -132,28 +160,10 @@ class MemberProcess:
         return "\n".join(self.log().splitlines()[-lines:])
 
     def _close_lifeline(self) -> None:
-        if self._lifeline is not None:
-            self._lifeline.close()
-
-
-class Backoff:
-    """The exponentially growing delays between the restarts of one member."""
-
-    def __init__(self) -> None:
-        self._delay, self._started_at = BACKOFF_INITIAL_SECONDS, 0.0
-
-    def started(self) -> None:
-        self._started_at = time.monotonic()
-
-    def next_delay(self) -> float:
-        if time.monotonic() - self._started_at > BACKOFF_RESET_SECONDS:
-            self._delay = BACKOFF_INITIAL_SECONDS
-        delay, self._delay = self._delay, min(2 * self._delay, BACKOFF_MAX_SECONDS)
-        return delay
-
-
-def exit_reason(code: int) -> str:
-    return f"exit code {code}" if code >= 0 else f"killed by {signal.Signals(-code).name}"
+        if self.lifeline is not None:
+            self.progress()
+            self.lifeline.close()
+            self.lifeline = None
 
 
 def child_environment() -> dict[str, str]:
@@ -183,21 +193,3 @@ def as_flags(keywords: Mapping[str, object]) -> dict[str, str]:
 def initial_cluster(members: Iterable[MemberProcess]) -> str:
     """Return the value of `--initial-cluster` for these members."""
     return ",".join(f"{member.name}={member.peer_url}" for member in members)
-
-
-def _exit_with_parent(lifeline: int) -> None:
-    os.read(lifeline, 1)  # The parent never writes, so this returns only at end of file.
-    os._exit(1)
-
-
-def _main() -> None:
-    from esker.node.__main__ import main
-
-    # The variable stays set, because a member that repairs itself executes this again.
-    if lifeline := os.environ.get(LIFELINE_VARIABLE):
-        threading.Thread(target=_exit_with_parent, args=(int(lifeline),), daemon=True).start()
-    main()
-
-
-if __name__ == "__main__":
-    _main()

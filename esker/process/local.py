@@ -32,10 +32,11 @@ from rich.table import Table
 
 from esker.client import BlockingClient, Error, connect_blocking, rpcs
 from esker.client.probes import read_page
-from esker.launcher import Backoff, MemberProcess, exit_reason, initial_cluster
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import READERS
 from esker.node.config.sources import RawSettings, read_arguments
+from esker.process.launcher import MemberProcess, initial_cluster
+from esker.process.restarts import RestartLoop, describe_end
 
 DEFAULT_TABLE: Mapping[str, Any] = {
     "flags": {"initial-cluster-token": "esker-local"},
@@ -78,17 +79,23 @@ class Child(MemberProcess):
             data_dir=root / name,
             log_path=root / f"{name}.log",
         )
-        self.backoff = Backoff()
-        self.restart_at: float | None = None
+        self.restarts = RestartLoop(self, self._start, self._ended)
 
     @cached_property
     def client(self) -> BlockingClient:
         return connect_blocking(self.client_url, timeout=3.0, retry_timeout=0)
 
-    def start(self) -> None:
+    def _start(self) -> None:
+        is_restart = self.process is not None
         self.launch()
-        self.backoff.started()
-        self.restart_at = None
+        if is_restart and self.process:
+            console.print(f"{self.name} restarted, pid {self.process.pid}")
+
+    def _ended(self, cause: int | OSError, delay: float) -> None:
+        console.print(
+            f"{self.name} exited ({describe_end(cause)}); restarting in {delay:g} s"
+            f" (log: {self.log_path})"
+        )
 
     def last_warning(self) -> str:
         """The latest log line that says what it is waiting for, or else where its log is."""
@@ -169,7 +176,7 @@ def _repairs(leader: Child | None) -> Repairs:
     return {}
 
 
-class Supervisor:
+class LocalCluster:
     """Starts, restarts and stops the members, and reports what it does on the console."""
 
     def __init__(self, children: Sequence[Child]) -> None:
@@ -188,7 +195,7 @@ class Supervisor:
             if fresh:
                 shutil.rmtree(child.data_dir, ignore_errors=True)
             child.data_dir.mkdir(parents=True, exist_ok=True)
-            child.start()
+            child.restarts.step()
         try:
             self._wait_healthy()
         except BaseException:
@@ -197,16 +204,16 @@ class Supervisor:
 
     def _wait_healthy(self) -> None:
         deadline = time.monotonic() + START_SECONDS
-        waiting = list(self.children)
-        while waiting and not self.stopping:
-            for child in waiting:
+        while not self.stopping and (
+            waiting := [child for child in self.children if not child.progress().is_ready]
+        ):
+            for child in self.children:
                 if not child.running:
                     raise LocalError(f"{child.name} did not start:\n{child.log_tail(5)}")
-            waiting = [child for child in waiting if child.role() not in ("leader", "follower")]
-            if waiting and time.monotonic() > deadline:
+            if time.monotonic() > deadline:
                 reasons = "".join(f"\n{child.name}: {child.last_warning()}" for child in waiting)
                 raise LocalError(f"not ready after {START_SECONDS:g} s:{reasons}")
-            time.sleep(POLL_SECONDS if waiting else 0)
+            waiting[0].wait_until(lambda progress: progress.is_ready, POLL_SECONDS)
 
     def table(self) -> Table:
         table = Table(title="esker, a cluster on this machine")
@@ -230,7 +237,7 @@ class Supervisor:
         while not self.stopping:
             now = time.monotonic()
             for child in self.children:
-                self._restart_if_down(child, now)
+                child.restarts.step()
             if now >= next_poll:
                 next_poll = now + LEADER_POLL_SECONDS
                 found = self._leader()
@@ -252,22 +259,6 @@ class Supervisor:
 
     def _leader(self) -> Child | None:
         return next((child for child in self.children if child.role() == "leader"), None)
-
-    def _restart_if_down(self, child: Child, now: float) -> None:
-        if child.running:
-            return
-        if child.restart_at is None:
-            assert child.process is not None
-            delay = child.backoff.next_delay()
-            child.restart_at = now + delay
-            console.print(
-                f"{child.name} exited ({exit_reason(child.process.returncode)});"
-                f" restarting in {delay:g} s (log: {child.log_path})"
-            )
-        elif now >= child.restart_at:
-            child.start()
-            assert child.process is not None
-            console.print(f"{child.name} restarted, pid {child.process.pid}")
 
     def stop(self) -> None:
         """Stop the members one at a time, so that the leader can transfer its leadership."""
@@ -331,33 +322,33 @@ def command(
     with _directory(data_dir, demo) as root:
         try:
             children = read_members(path, root, read_flags(flags))
-            supervisor = Supervisor(children)
+            cluster = LocalCluster(children)
             for number in (signal.SIGINT, signal.SIGTERM):
-                signal.signal(number, lambda *_: setattr(supervisor, "stopping", True))
-            supervisor.start(fresh=fresh)
+                signal.signal(number, lambda *_: setattr(cluster, "stopping", True))
+            cluster.start(fresh=fresh)
         except LocalError as error:
             click.echo(f"esker local: {error}", err=True)
             return 1
         try:
-            return _run(supervisor, demo)
+            return _run(cluster, demo)
         finally:
-            supervisor.stop()
+            cluster.stop()
 
 
-def _run(supervisor: Supervisor, demo: bool) -> int:
-    console.print(supervisor.table())
+def _run(cluster: LocalCluster, demo: bool) -> int:
+    console.print(cluster.table())
     if demo:
         try:
-            demonstrate(supervisor.children)
+            demonstrate(cluster.children)
         except (Error, LookupError) as error:
             click.echo(f"esker local: the demo failed: {error}", err=True)
             return 1
         return 0
-    endpoints = ",".join(child.client_url for child in supervisor.children)
+    endpoints = ",".join(child.client_url for child in cluster.children)
     console.print(f"export ESKERCTL_ENDPOINTS={endpoints}", soft_wrap=True)
-    console.print(f"The web console: {supervisor.children[0].client_url}/ui/", soft_wrap=True)
+    console.print(f"The web console: {cluster.children[0].client_url}/ui/", soft_wrap=True)
     console.print("Ctrl-C stops the cluster; its data stays until a start with --fresh.")
-    supervisor.watch()
+    cluster.watch()
     console.print("stopping")
     return 0
 

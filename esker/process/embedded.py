@@ -3,7 +3,7 @@
     async with esker.serve("data") as member, member.connect() as kv:
         await kv.put("color", "red")
 
-This is the program's side: one connection to the directory's supervisor (`esker.supervisor`), and a
+This is the program's side: one connection to the directory's supervisor (`supervisor.py`), and a
 thread that reads it. If there is no supervisor, or it is killed, that thread starts one.
 """
 
@@ -15,9 +15,10 @@ import logging
 import os
 import socket
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, NoReturn, Self
@@ -26,15 +27,13 @@ from weakref import WeakSet
 
 from esker.client import BlockingClient, Client, connect
 from esker.client.background import Runner
-from esker.launcher import as_flags, child_environment
 from esker.node.config import values
 from esker.node.runtime.logs import LEVELS
-from esker.supervisor import (
+from esker.process import supervisor
+from esker.process.launcher import READ_BYTES, Lines, as_flags, child_environment
+from esker.process.supervisor import (
     CLIENTS,
-    COMMAND,
     CONTROL,
-    READ_BYTES,
-    Lines,
     State,
     make_folder,
     socket_folder,
@@ -42,6 +41,7 @@ from esker.supervisor import (
 
 log = logging.getLogger("esker.serve")
 
+COMMAND = (sys.executable, "-P", "-m", supervisor.__name__)
 POLL_SECONDS = 0.02
 IDLE_POLL_SECONDS = 0.25
 NO_PEER_URL = "http://127.0.0.1:0"
@@ -192,7 +192,7 @@ class EmbeddedMember:
         `esker.connect`.
         """
         client = connect([self.endpoint], **{"fail_fast": False, **options})
-        client.endpoints = _Endpoints(self)  # type: ignore[assignment]
+        client.endpoints = _Endpoints(self.endpoint, self._others)  # type: ignore[assignment]
         return client
 
     def connect_blocking(self, **options: Any) -> BlockingClient:
@@ -215,6 +215,9 @@ class EmbeddedMember:
         while self._connection is not None:
             self._checked_state()
             await asyncio.sleep(IDLE_POLL_SECONDS)
+
+    def _others(self) -> Sequence[str]:
+        return self._connection.state().others if self._connection else ()
 
     def _open(self) -> None:
         if self._connection is not None and self._connection.is_owned:
@@ -241,19 +244,18 @@ class EmbeddedMember:
 class _Endpoints(Sequence[str]):
     """This member's endpoint, and then the others'. A new cluster learns those only later."""
 
-    def __init__(self, member: EmbeddedMember) -> None:
-        self._member = member
+    def __init__(self, own: str, others: Callable[[], Sequence[str]]) -> None:
+        self._own, self._others = own, others
 
     def __iter__(self) -> Iterator[str]:
-        own, connection = self._member.endpoint, self._member._connection
-        yield own
-        yield from (url for url in (connection.state().others if connection else ()) if url != own)
+        yield self._own
+        yield from (url for url in self._others() if url != self._own)
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
 
     def __getitem__(self, index: Any) -> Any:
-        return self._member.endpoint if index == 0 else tuple(self)[index]
+        return self._own if index == 0 else tuple(self)[index]
 
 
 class _Connection:

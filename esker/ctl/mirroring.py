@@ -24,7 +24,7 @@ from esker.protocol.messages import (
     PutRequest,
     RangeRequest,
 )
-from esker.reporter import SILENT, Reporter
+from esker.snapshots.reporter import SILENT, Reporter
 
 Write = PutRequest | DeleteRangeRequest
 

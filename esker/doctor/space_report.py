@@ -22,8 +22,8 @@ from esker.client import BlockingClient, Error, Unimplemented, rpcs
 from esker.client.probes import read_page, reported_quota
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import SpaceRequest
-from esker.reporter import Reporter
 from esker.snapshots.download import download
+from esker.snapshots.reporter import Reporter
 
 PROGRESS_SECONDS = 0.5
 
