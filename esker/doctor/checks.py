@@ -105,7 +105,11 @@ def _space(members: Members, rooms: Sequence[Headroom]) -> Iterator[Problem]:
         what = "The NOSPACE alarm is active. Writes are rejected"
         what += f": {_usage(limited[0])}." if limited else "."
         solution = _make_room((limited or members)[0])
-        yield Problem(Check.FULL, Severity.CRITICAL, what, solution, endpoints_of(crowded))
+        if limited and not crowded:
+            solution = "There is room now. If the alarm stays, run `eskerctl alarm disarm`."
+        yield Problem(
+            Check.FULL, Severity.CRITICAL, what, solution, endpoints_of(crowded or members)
+        )
         return
     if nearly_full:
         what = f"The database is nearly full: {_usage(nearly_full[0])}."

@@ -91,8 +91,10 @@ def bumped(used: int, clock_revision: int, bump: int = SAFE_BUMP) -> int:
     """Return where a cluster continues that may have lost writes after the revision `used`.
 
     The bump is not added to the clock's revision, or the next restore would fall behind this one.
+    A cluster that is ahead of the clock gets part of it too, so that two restores of the same data
+    do not issue the same revisions.
     """
-    return clock_revision if clock_revision > used else used + bump
+    return clock_revision if clock_revision > used else used + bump + clock_revision % bump
 
 
 def restore_snapshot(

@@ -124,7 +124,7 @@ _SEALED = {
     Cause.REPLACED: "This member's cluster was recovered or restored without it, as {seal}.",
     Cause.RIVAL: (
         "This member has given way to {seal}, which has its address or the same data, or is one of"
-        " its listed peers."
+        " its listed peers. {check}"
     ),
     Cause.LOST_WRITES: (
         "The cluster has lost writes, probably because a member was reset to an older copy of its"
@@ -153,7 +153,7 @@ def advise(
     if files.seal and (advice is None or decision.row is Row.NO_SEAT):
         text = _SEALED[files.seal.cause] + _WAYS_OUT
         advice = Advice("a choice between two histories", text, is_sealed=True)
-        if files.seal.cause is Cause.RECOVERY and home is None:
+        if files.seal.cause is Cause.RECOVERY and (not home or files.state.is_same_cluster(home)):
             advice = _STOPPED
     elif files.state.etcd and decision.row is Row.MISSING_PEERS:
         advice = _ETCD_PEERS
@@ -174,11 +174,6 @@ def advise(
             f" quorum, remove that flag, or run {'' if is_empty else f'{move} and '}`eskerctl"
             f" member replace {flags.name}` and start this member with the printed settings."
         )
-    give_up = join
-    if files.seal and files.seal.cause in (Cause.RIVAL, Cause.LOST_WRITES):
-        # That cluster has not bumped its revision, so it reuses those that clients have seen here.
-        command = shlex.join(["esker", "recover", "--lost", flags.name])
-        give_up = f"run `{command}` beside a member of the other cluster"
     has_damage = files.condition is Condition.DAMAGED
     finding = f"{config.data_dir} is damaged" if has_damage else finding_of(config, files, decision)
     listed = ", ".join(sorted(frozenset().union(*flags.peers.values())))
@@ -199,7 +194,7 @@ def advise(
         obstacle=obstacle,
         not_repaired=not_repaired,
         join=join,
-        give_up=give_up,
+        give_up=_how_to_give_up(flags, files, heard) or join,
         move=move,
         recover=_how_to_recover(flags, files, heard),
         without_etcd_peer=_without_etcd_peer(files.state, heard),
@@ -224,6 +219,19 @@ def _how_to_recover(flags: Flags, files: Files, heard: Heard) -> str:
     if not logs:
         return "restore a backup with `esker recover --snapshot FILE`"
     return f"run `esker recover` beside {max(sorted(logs), key=lambda name: logs[name])}"
+
+
+def _how_to_give_up(flags: Flags, files: Files, heard: Heard) -> str:
+    """A cluster that this member belongs in must bump its revision past those that clients have
+    seen here. Return "" if a recovery has done that, or if no such cluster is running.
+    """
+    cause = files.seal.cause if files.seal else None
+    is_wanted = any(each.member_at(flags.urls) or each.lists(flags.urls) for each in heard.running)
+    if cause is not Cause.LOST_WRITES and not (cause is Cause.RIVAL and is_wanted):
+        return ""
+    lost = {flags.name, *(each.name for each in heard.waiting if each.sealed_for == 0)}
+    command = shlex.join(["esker", "recover", "--lost", ",".join(sorted(lost))])
+    return f"run `{command}` beside a member of the other cluster"
 
 
 def _without_etcd_peer(own: State, heard: Heard) -> str:

@@ -156,7 +156,8 @@ async def _begin_alone(
         for alarm in applier.alarms.get():
             if applier.members.is_removed(alarm.memberID):
                 applier.alarms.deactivate(alarm.memberID, alarm.alarm)
-        if order.restores and order.quota > applier.quota.bytes:
+        quota = applier.quota.bytes or directory.config.quota_backend_bytes
+        if order.restores and order.quota > quota:
             applier.quota.apply(QuotaRequest(QuotaAction.SET, order.quota))
         revision = bumped(max(order.revision, replica.store.current_rev), clock_revision)
         opened.backend.put(META, SCHEDULED_COMPACTED_REV, encode_int(revision))

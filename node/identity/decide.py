@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
+from esker.mvcc.state import FIRST_REV
 from esker.node.apply.lineage import conflict
 from esker.node.identity.description import (
     Description,
@@ -105,7 +106,7 @@ def decide(flags: Flags, files: Files, heard: Heard) -> Decision:
         return Decision(Row.CHANGING)
     clusters = [each for each in heard.clusters() if concerns(flags, own, each)]
     clusters.sort(key=lambda each: each.state.member_at(flags.urls) is None)
-    successor = next((each for each in clusters if _succeeds(flags, files, each.state)), None)
+    successor = next((each for each in clusters if _succeeds(flags, files, each)), None)
     home = successor or next((each for each in clusters if _is_own(flags, own, each)), None)
     if flags.force and condition in (Condition.INTACT, Condition.ETCD):
         return _forced(flags, own, heard, home)
@@ -176,12 +177,16 @@ def _has_agreed(files: Files, theirs: State) -> bool:
     return agreed != 0 and agreed in (theirs.origin, *theirs.past.origins)
 
 
-def _succeeds(flags: Flags, files: Files, theirs: State) -> bool:
+def _list_each_other(flags: Flags, cluster: Cluster) -> bool:
+    return _is_listed(flags, cluster) and cluster.state.lists(flags.urls)
+
+
+def _succeeds(flags: Flags, files: Files, cluster: Cluster) -> bool:
     """A cluster that has left all the old addresses is a separate one by now."""
-    own = files.state
+    own, theirs = files.state, cluster.state
     urls = own.urls or flags.urls.union(*flags.peers.values())  # A WAL has no member list.
-    replaces = own.origin in theirs.past.origins and bool(theirs.urls & urls)
-    return replaces or _has_agreed(files, theirs)
+    is_beside = bool(theirs.urls & urls) or _list_each_other(flags, cluster)
+    return (own.origin in theirs.past.origins and is_beside) or _has_agreed(files, theirs)
 
 
 def _loses_nothing(files: Files, successor: State) -> bool:
@@ -410,6 +415,10 @@ def _intact(flags: Flags, own: State, heard: Heard, clusters: Sequence[Cluster])
     for cluster in (*clusters, *imminent):
         if not own.is_same_cluster(cluster.state) and _yields_to(flags, own, cluster):
             return Decision(Row.RIVAL, cluster)
+    for report in heard.reports:
+        for cluster in (*Heard([report]).clusters(), *Heard([report]).imminent_clusters()):
+            if _yields_to_copy(flags, own, cluster):
+                return Decision(Row.RIVAL, cluster)
     if any(_yields_to_etcd(own, state) for state in heard.states if state.etcd):
         return Decision(Row.RIVAL)
     if (own.is_lone_voter or is_new_here) and not _has_listened(flags, own, heard):
@@ -439,7 +448,7 @@ def _yields_to(flags: Flags, own: State, other: Cluster) -> bool:
     theirs = other.state
     if theirs.origin in own.past.origins or own.origin in theirs.past.origins:
         return False
-    is_related = own.is_kin(theirs) or (_is_listed(flags, other) and theirs.lists(flags.urls))
+    is_related = own.is_kin(theirs) or _list_each_other(flags, other)
     if len(theirs.members) == 1 and not is_related:
         return False  # Two lone members with the default peer URL are no rivals.
     seats = [flags.urls if own.member == each.ID else each.peerURLs for each in own.voters]
@@ -452,10 +461,20 @@ def _yields_to(flags: Flags, own: State, other: Cluster) -> bool:
     return is_rival and other.has_leader and _rank_as_rival(theirs) > _rank_as_rival(own)
 
 
+def _yields_to_copy(flags: Flags, own: State, other: Cluster) -> bool:
+    """Copies of a lone member's files have one origin, but have each begun a log of their own."""
+    theirs = other.state
+    is_copy = own.is_lone_voter and (own.origin, own.member) == (theirs.origin, theirs.member)
+    if not (is_copy and _list_each_other(flags, other) and conflict(own.lineage, theirs.lineage)):
+        return False
+    return (_rank_as_rival(theirs), theirs.name) > (_rank_as_rival(own), flags.name)
+
+
 def _rank_as_rival(state: State) -> tuple[int, ...]:
-    """Of two clusters of one size, an empty one stops, or else the one that does not serve yet."""
+    """A cluster without writes stops, or else the smaller, or the one that does not serve yet."""
     is_serving = _has_leader(state) and state.is_lone_voter
-    return len(state.voters), len(state.members), state.keys > 0, is_serving, state.origin
+    has_writes = state.revision > FIRST_REV
+    return has_writes, len(state.voters), len(state.members), is_serving, state.origin
 
 
 def _yields_to_etcd(own: State, etcd: State) -> bool:

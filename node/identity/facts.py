@@ -177,7 +177,11 @@ class Heard(NamedTuple):
     def imminent_clusters(self) -> list[Cluster]:
         """The lone voters that are about to run. Each will be its own leader in a moment."""
         return [
-            Cluster(Running(**state.state_fields(), around=state.around), True, frozenset([url]))
+            Cluster(
+                Running(**state.state_fields(), name=state.name, around=state.around),
+                True,
+                frozenset([url]),
+            )
             for state, url in self.reports
             if isinstance(state, Waiting) and state.is_listening and not state.is_damaged
             if state.origin and state.is_lone_voter

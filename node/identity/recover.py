@@ -206,11 +206,15 @@ class Recovery:
             )
         own = keeper.state
         listed = [*as_seats(flags.peers), *(each for each in own.around if not each.ID)]
-        seats = self._seats([*_members_in(own), *own.around, *listed], listed)
+        # A member that has moved is asked at each address, also at one that was another's.
+        known = [*_members_in(own), *own.around, *listed]
+        places: dict[tuple[str, ...], Member] = {}
+        for seat in (seat for each in known for seat in self._seats([each], listed)):
+            places.setdefault((seat.name, *seat.peerURLs), seat)
         # The flags may list members that were removed long ago, and the files may be out of date.
         peers = [
             party
-            for party in await self._ask(seats)
+            for party in await self._ask(list(places.values()))
             if party.state and (party.state.lists(flags.urls) or not _is_stranger(own, party.state))
         ]
         states = [party.state for party in peers if party.state]
@@ -220,7 +224,7 @@ class Recovery:
             members += listed
         for cluster in Heard(list(map(Report, states))).clusters():  # Such as a successor.
             members += _members_in(cluster.state) if cluster.state.origin != own.origin else []
-        members = [_where_it_responds(member, peers) for member in members]
+        members = _relocated(members, [keeper, *peers], listed)
         others = await self._settled(self._seats([*members, *(p.seat for p in peers)], listed))
         others = [
             party._replace(state=None) if party.is_busy and party.seat.name in lost else party
@@ -366,10 +370,22 @@ def _is_stranger(own: Description, other: Description) -> bool:
     return bool(other.origin) and not is_related
 
 
-def _where_it_responds(member: Member, peers: list[Party]) -> Member:
-    """A member that has moved is found at its URL in the flags, which its member list lacks."""
-    urls = [party.seat.peerURLs for party in peers if member.name and party.name == member.name]
-    return member if not urls or member.peerURLs in urls else replace(member, peerURLs=urls[0])
+def _relocated(members: list[Member], present: list[Party], listed: list[Member]) -> list[Member]:
+    """Give members that have moved their new URLs: those at which they respond, or else those in
+    the flags. The flags count only if some member has moved, because they may be out of date.
+    """
+    found: dict[str, list[list[str]]] = {}
+    for party in present:
+        found.setdefault(party.seat.name, []).append(party.seat.peerURLs)
+    found.pop("", None)
+    moved = {
+        each.name: found[each.name][0]
+        for each in members
+        if each.name in found and not any({*urls} & {*each.peerURLs} for urls in found[each.name])
+    }
+    if moved:
+        moved |= {each.name: each.peerURLs for each in listed if each.name not in found}
+    return [replace(each, peerURLs=moved.get(each.name, each.peerURLs)) for each in members]
 
 
 def _members_in(state: State) -> list[Member]:

@@ -257,6 +257,12 @@ class Start:
 
     # -- while it runs, and afterwards
 
+    def running_flags(self) -> Flags:
+        """Like `flags`, but with the peers that the cluster spec has by now."""
+        spec = self._source.spec
+        peers = Flags.of(self._config, spec.members).peers if spec else self.flags.peers
+        return self.flags._replace(peers=peers, force=False)
+
     def interrupt(self, files: Files, cause: Decision | Order) -> Exception | None:
         """Return what ends the run, given what the member has heard. A seal is written first."""
         try:

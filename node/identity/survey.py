@@ -184,7 +184,7 @@ class Lookout(Feature):
 
     def __init__(
         self,
-        flags: Flags,
+        flags: Callable[[], Flags],
         ports: PeerPorts,
         heard: Heard,
         *,
@@ -194,7 +194,7 @@ class Lookout(Feature):
         alert: Callable[[Decision | Order], None],
     ) -> None:
         self._own = own
-        self._flags = flags._replace(force=False)
+        self._flags = flags
         self._ports, self._disconnected = ports, disconnected
         self._repair, self._alert = repair, alert
         self._with_auth = State()
@@ -226,7 +226,7 @@ class Lookout(Feature):
                 if not own.has_leader and (member := own.get(own.member)):
                     targets[own.member] = member.peerURLs  # A clone finds its original there.
                 if len(own.voters) == 1 or turn % _ROUNDS_PER_FORMER_PEER == 0:
-                    listed = frozenset().union(*self._flags.peers.values())
+                    listed = frozenset().union(*self._flags().peers.values())
                     targets[0] = sorted(own.former_urls | (listed - own.urls))
                 for number, urls in targets.items():
                     if urls:
@@ -248,7 +248,7 @@ class Lookout(Feature):
         own = self._own()
         heard = Heard([each for each in reports if each.state.process != own.process], inf)
         self._note_auth(own, heard)
-        decision = decide(self._flags, Files(Condition.INTACT, own), heard)
+        decision = decide(self._flags(), Files(Condition.INTACT, own), heard)
         if decision.row is not Row.INTACT:
             self._alert(decision)
 

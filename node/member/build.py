@@ -142,7 +142,7 @@ class Builder:
                 process=start.process,
                 version=PROTOCOL_VERSION,
                 name=config.name,
-                around=as_seats(start.flags.peers),
+                around=as_seats(start.running_flags().peers),
                 staged=self.directory.staged(),
                 has_leader=replica.leader != NONE,
                 unlisted=[each.ID for each in state.members if spec and not spec.lists(each)],
@@ -173,7 +173,7 @@ class Builder:
         certificates = CertificateExpiry([role.expiry for role in self._tls_roles if role])
         repairs = Repairs(parts.consensus, members, parts.member_changes)
         lookout = Lookout(
-            start.flags,
+            start.running_flags,
             self._ports,
             start.survey.heard,
             own=own,

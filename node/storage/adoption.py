@@ -242,9 +242,9 @@ class Adoption:
                 time.sleep(0)  # A compiled loop never hands over the GIL.
             applier = restored_applier(store, ignore)
             replay(applier, found.tail)
-            for alarm in applier.alarms.get():  # As under etcd, only an operator clears them.
+            for alarm in applier.alarms.get():  # NOSPACE is to clear itself, whoever raised it.
                 applier.alarms.deactivate(alarm.memberID, alarm.alarm)
-                applier.alarms.activate(alarm.memberID, alarm.alarm, by_operator=True)
+                applier.alarms.activate(alarm.memberID, alarm.alarm)
             applier.members.adopt(
                 found.cluster, found.members, found.removed, found.progress.last, origin
             )

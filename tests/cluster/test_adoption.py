@@ -18,6 +18,7 @@ from esker.node.files.restore import SAFE_BUMP
 from esker.node.runtime.failpoint import ADOPTION_FAILPOINTS, EXIT_CODE
 from esker.process.launcher import COMMAND, initial_cluster
 from tests.cluster.backups import ModelWriter, restore_into, served
+from tests.cluster.client import ApiError
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, ON_REFERENCE, Programs, needs_etcd, started
@@ -169,7 +170,7 @@ def test_every_kind_of_request_is_replayed_from_the_wal(
 
     def state() -> list[str]:
         reads = "get a --from-key; lease list; user list; role list; user get ann; role get app"
-        outputs = [ok(*each.split(), ROOT, at=at) for each in (*reads.split(";"), "alarm list")]
+        outputs = [ok(*each.split(), ROOT, at=at) for each in reads.split(";")]
         return [line for output in outputs for line in sorted(output.splitlines())]
 
     expected = state()
@@ -344,6 +345,15 @@ def test_a_passwordless_user_stays_so(new_cluster: NewCluster, etcd: Programs) -
     switch(cluster)
     says(cluster[0], "build=")
     assert "authentication failed" in run("get", "a", "--user=bob:unused", at=at).err
+
+
+def test_the_alarm_of_a_full_etcd_clears_itself(new_cluster: NewCluster) -> None:
+    (member,) = cluster = started(new_cluster(1, quota_backend_bytes=4 << 20), ANY_ETCD)
+    with pytest.raises(ApiError, match="space exceeded"):
+        for _ in range(500):
+            member.client.put(b"status", b"x" * 100_000)
+    switch(cluster)
+    wait_until("it takes writes", lambda: bool(member.client.put(b"status", b"")), 60)
 
 
 def test_halfway_through_the_switch_the_advice_is_to_finish_it(new_cluster: NewCluster) -> None:

@@ -341,7 +341,8 @@ def test_a_snapshot_that_is_foreign_or_open_needs_its_own_flag(new_cluster: NewC
     flags = "--allow-other-cluster", "--allow-no-auth"
     assert recover(member, f"--snapshot={foreign}", "--yes", *flags).returncode == 0
     member.token = ""
-    wait_until("it has the other data", lambda: member.connect().get(b"env") == b"staging")
+    wait_until("it serves", lambda: bool(member.connect().get(b"env")))
+    assert member.connect().get(b"env").value == b"staging"
 
 
 def test_a_cluster_that_has_begun_again_takes_its_old_snapshot(new_cluster: NewCluster) -> None:
@@ -373,6 +374,16 @@ def test_a_restore_keeps_the_quota(new_cluster: NewCluster, how: str) -> None:
     cluster.start()
     assert int(member.client.status()["dbSizeQuota"]) == 64 << 20
     assert member.client.put(b"one more", b"x" * 500_000)
+
+
+def test_a_restore_does_not_keep_a_lower_quota(alone: Member) -> None:
+    for number in range(4):
+        alone.client.put(b"%d" % number, b"x" * 500_000)
+    snapshot = save(alone)
+    alone.client.delete(b"\0", b"\0")
+    eskerctl.ok("quota", "1MiB", at=alone.client_url)
+    assert recover(alone, f"--snapshot={snapshot}", "--yes").returncode == 0
+    wait_until("it takes writes", lambda: bool(alone.connect().put(b"one more", b"")))
 
 
 @pytest.mark.parametrize("line", ["Go ahead?", "Stopping n1", "Starting the new cluster"])

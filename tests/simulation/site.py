@@ -11,7 +11,8 @@ from unittest.mock import patch
 from esker.node.apply.requests import CLUSTER
 from esker.node.files.bootstrap import STAGING
 from esker.node.identity import start
-from esker.node.identity.decide import Row, decide
+from esker.node.identity.advice import Advice, advise
+from esker.node.identity.decide import Decision, Row, decide
 from esker.node.identity.directory import staged_paths
 from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Recovery
@@ -49,11 +50,14 @@ async def recover(keeper: SimMember, lost: str = "", snapshot: StateFile | None 
 
 
 class Site:
-    """Members are named in one string, such as "m1 m2". `rows` has each one's last decision."""
+    """Members are named in one string, such as "m1 m2". `rows` has each one's last decision, and
+    `advice` what it has last told its operator.
+    """
 
     def __init__(self, cluster: SimCluster) -> None:
         self.cluster = cluster
         self.rows: dict[str, Row] = {}
+        self.advice: dict[str, str] = {}
 
     def __getitem__(self, name: str) -> SimMember:
         return self.cluster.members[name]
@@ -113,9 +117,8 @@ class Site:
         for member in self.each(names):
             member.settings.append(f"--initial-cluster={peers}")
 
-    def move(self, names: str, listed: str) -> str:
-        """Move stopped members, m1 to the host x1 and so on. Return the hosts of all `listed`."""
-        hosts = {name: f"x{name[1]}" if name in names else name for name in listed.split()}
+    def move(self, hosts: dict[str, str]) -> str:
+        """Move stopped members to these hosts, in this order, and list them there. Return those."""
         peers = ",".join(f"{name}={peer_url(host)}" for name, host in hosts.items())
         for name, host in hosts.items():
             if host != name:
@@ -219,6 +222,7 @@ class Site:
         await self._until(holds, members)
         await asyncio.sleep(8)
         assert holds(), self.rows
+        assert row is Row.CHANGING or all(self.advice[member.name] for member in members)
 
     async def stay_sealed(self, names: str) -> None:
         members = self.each(names)
@@ -248,13 +252,20 @@ def scenario(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
         async def main(cluster: SimCluster) -> None:
             site = Site(cluster)
 
-            def noting(flags: Flags, *facts: object) -> object:
-                decision = decide(flags, *facts)
-                host = next(n for n, m in cluster.members.items() if m.life.is_current)
-                site.rows[host] = decision.row
+            def host() -> str:
+                return next(name for name, m in cluster.members.items() if m.life.is_current)
+
+            def deciding(*facts: object) -> Decision:
+                decision = decide(*facts)
+                site.rows[host()] = decision.row
                 return decision
 
-            with patch.object(start, "decide", noting):
+            def advising(*facts: object) -> Advice:
+                advice = advise(*facts)
+                site.advice[host()] = advice.text
+                return advice
+
+            with patch.multiple(start, decide=deciding, advise=advising):
                 async with asyncio.TaskGroup() as tasks:
                     supervisor = tasks.create_task(site.supervise())
                     await test(site, **arguments)

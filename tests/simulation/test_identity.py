@@ -187,14 +187,14 @@ async def test_one_of_two_clusters_with_the_same_id_and_address_stops(site: Site
 
 async def ran_alone(site: Site, how: str) -> None:
     """Each of three stopped members has been a cluster of its own, and now lists all three."""
-    if how == "forced":
+    if how in ("forced", "copied"):
         await site.found("b1")
         await site.kill("b1")
     for name in THREE.split():
-        if how == "forced":
+        if how in ("forced", "copied"):
             site.install(name)
             site.copy("b1", name)
-            site.start(name, FORCE)
+            site.start(name, *[FORCE] * (how == "forced"))
         else:
             await site.found(name, f"--initial-cluster-token={name if how == 'tokens' else TOKEN}")
         await site.put(name, name)
@@ -203,7 +203,7 @@ async def ran_alone(site: Site, how: str) -> None:
 
 
 @pytest.mark.parametrize("gap", [0, 0.3, 1.1, 1.3, 5])
-@pytest.mark.parametrize("how", ["founded", "tokens", "forced"])
+@pytest.mark.parametrize("how", ["founded", "tokens", "forced", "copied"])
 @scenario
 async def test_lone_members_that_list_each_other_never_serve_together(
     site: Site, how: str, gap: float
@@ -219,7 +219,9 @@ async def test_lone_members_that_list_each_other_never_serve_together(
     (winner,) = served
     assert winner == "m1" or gap < 2
     await site.stay(THREE.replace(winner, ""), Row.SEALED)
-    await recover(site[winner], THREE.replace(winner, ""))
+    lost = THREE.replace(winner, "")
+    assert f"`esker recover --lost {','.join(lost.split())}`" in site.advice[lost.split()[0]]
+    await recover(site[winner], lost)
     await site.whole(THREE, winner)
 
 
@@ -273,6 +275,19 @@ async def test_a_starting_cluster_does_not_yield_to_a_lesser_one(
     site.start(kept)
     await site.stay("m2", Row.SEALED)
     await site.whole(kept, "old")
+
+
+@scenario
+async def test_an_empty_cluster_yields_to_a_smaller_one_with_data(site: Site) -> None:
+    await site.found("m1")
+    site.install("m2 m3")
+    site.start("m2 m3")
+    await site.whole("m2 m3", "")
+    await site.kill(THREE)
+    site.list_peers(THREE, THREE)
+    site.start(THREE)
+    await site.stay("m2 m3", Row.SEALED)
+    await site.whole("m1", "old")
 
 
 @scenario
@@ -662,6 +677,7 @@ async def test_a_late_volume_of_etcd_leaves_no_second_cluster(site: Site, peers:
         await site.put("m1", "stray")
     site.start("m2 m3" if peers == "down" else THREE)
     await site.stay("m1", Row.SEALED if peers == "down" else Row.CLAIMED)
+    assert "mounted" in site.advice["m1"] and "--lost m1" not in site.advice["m1"]
     await site.kill("m1")
     site["m1"].volume = volume
     site.start("m1")

@@ -307,6 +307,26 @@ async def test_a_chosen_history_passes_the_other_even_without_a_clock(site: Site
 
 
 @scenario
+async def test_a_cluster_that_is_ahead_of_the_clock_repeats_no_revision(site: Site) -> None:
+    """Each survivor has the same data, and knows nothing of the other's recovery."""
+    clock, site.cluster.clock_revision = site.cluster.clock_revision, lambda: clock() + ahead
+    await site.found()
+    ahead = 10**11
+    await recover(site["m1"], snapshot=await site.snapshot())
+    await site.whole(THREE, "old")
+    await site.kill(THREE)
+    ahead, issued = 0, []
+    for name in ("m1", "m2"):
+        site.start(name)
+        await until(lambda name=name: site[name].serving)
+        await recover(site[name], THREE.replace(name, ""))
+        await site.put(name, name)
+        issued.append(store_of(site[name]).current_rev)
+        await site.wipe(name)
+    assert issued[1] > issued[0]
+
+
+@scenario
 async def test_the_alarms_of_lost_members_end(site: Site) -> None:
     await site.found()
     alarm = AlarmRequest(AlarmAction.ACTIVATE, site["m2"].number, AlarmType.CORRUPT)
@@ -403,6 +423,17 @@ async def test_a_recovery_is_canceled_by_one_without_a_snapshot(site: Site) -> N
     await site.stay(THREE, Row.SEALED)
     await recover(site["m1"])
     await site.whole(THREE, "new")
+
+
+@scenario
+async def test_members_that_have_stopped_before_the_keeper_keep_their_files(site: Site) -> None:
+    await site.found()
+    command = asyncio.create_task(recover(site["m1"], snapshot=await site.snapshot()))
+    await until(lambda: is_sealed(site["m2"]) and is_sealed(site["m3"]), 0.001)
+    command.cancel()
+    await site.stay("m2 m3", Row.SEALED)
+    assert site["m1"].serving
+    assert "To cancel it" in site.advice["m2"] and "`mv" not in site.advice["m2"]
 
 
 @scenario
@@ -549,6 +580,20 @@ async def test_members_that_were_recovered_apart_find_each_other(
 
 
 @scenario
+async def test_old_members_stop_once_they_list_a_successor_that_has_moved_on(site: Site) -> None:
+    await site.found()
+    await site.kill(THREE)
+    site.start("m1", FORCE)
+    await site.grow("m1", "m4 m5")
+    await site.retire("m1 m4 m5", "m1")
+    await site.kill("m4 m5")
+    site.list_peers(four := "m2 m3 m4 m5", four)
+    site.start(four)
+    await site.stay_sealed("m2 m3")
+    await site.put("m4 m5", "new")
+
+
+@scenario
 async def test_the_latest_restore_outlasts_all_earlier_clusters(site: Site) -> None:
     await site.found()
     for old, new in ((THREE, "m1 m4 m5"), ("m1 m4 m5", "m1 m6 m7")):
@@ -584,11 +629,27 @@ async def test_members_that_have_moved_are_recovered_at_their_new_addresses(
 ) -> None:
     await site.found()
     await site.kill(THREE)
-    hosts = site.move(moved, THREE)
+    hosts = site.move({name: f"x{name[1]}" if name in moved else name for name in THREE.split()})
     site.start(hosts)
     await asyncio.sleep(10)
     assert await recover(site["x1"])
     await site.whole(hosts, "old")
+
+
+@scenario
+async def test_a_member_that_has_moved_to_a_peer_s_address_is_not_left_out(site: Site) -> None:
+    await site.found()
+    await site.kill("m1")
+    await site.put("m2 m3", "acknowledged")
+    await site.kill("m2 m3")
+    site.move({"m3": "m4", "m2": "m3", "m1": "m2"})
+    site.start("m2 m3")
+    await asyncio.sleep(10)
+    with pytest.raises(RecoveryError, match="m2 has writes that m1 lacks"):
+        await recover(site["m2"], "m3")
+    await recover(site["m3"], "m3")
+    site.start("m4")
+    await site.whole("m2 m3 m4", "acknowledged")
 
 
 @scenario

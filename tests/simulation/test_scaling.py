@@ -140,6 +140,17 @@ async def test_a_volume_that_left_before_a_recovery_rejoins(site: Site) -> None:
     await scale(site, FIVE)
 
 
+@scenario
+async def test_lone_members_whose_specs_come_to_list_each_other_leave_one(site: Site) -> None:
+    for name in THREE.split():
+        specify(site, name, at=name)
+        await site.found(name, SPEC)
+    for name in THREE.split():
+        specify(site, THREE, at=name)
+    await asyncio.sleep(15)
+    assert sum(member.serving for member in site.each(THREE)) == 1
+
+
 @pytest.mark.parametrize(
     "document", [None, [], {"members": ["a"]}, {"member": "a=http://a:1"}, {"members": ""}]
 )

@@ -65,7 +65,7 @@ from esker.ctl.options import (
 from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
-from esker.node.files.restore import BUMP_MAX, SAFE_BUMP, RestoreError
+from esker.node.files.restore import BUMP_MAX, RestoreError, bumped, revision_by_clock
 from esker.node.runtime.interpreter import share_one_heap
 from esker.objects.quoting import quoted
 from esker.objects.units import human_duration
@@ -238,9 +238,8 @@ def verify(url: str, generation: str) -> None:
 @click.option(
     "--bump-revision",
     type=click.IntRange(0, BUMP_MAX),
-    default=SAFE_BUMP,
     help="raise the revision and compact all history, so that clients reload; 0 keeps both"
-    f" [{SAFE_BUMP}]",
+    " [beyond any that the cluster can have reached]",
 )
 def restore(
     *,
@@ -250,7 +249,7 @@ def restore(
     generation: str,
     lease_ttl: int,
     old_auth: bool,
-    bump_revision: int,
+    bump_revision: int | None,
 ) -> None:
     """Write a snapshot of any point in the backup: backup restore <destination> <new file>.
 
@@ -260,6 +259,8 @@ def restore(
         fail(f"{path} already exists: name a new file after the destination")
     catalog = Catalog.read(url, generation)
     point = _locate(catalog, to, old_auth=old_auth)
+    if bump_revision is None:
+        bump_revision = bumped(catalog.highest, revision_by_clock()) - catalog.highest
     try:
         result = write_snapshot(
             catalog,

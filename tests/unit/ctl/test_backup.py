@@ -353,13 +353,22 @@ def test_verify_compares_the_changes_with_the_next_snapshot(backup: Backup, caps
     assert (code, "replay: FAILED: 7 keys differ" in report) == (1, True)
 
 
-@pytest.mark.parametrize(("flags", "bump"), [((), 10**9), (("--bump-revision=0",), 0)])
-def test_a_restore_is_bumped_past_the_whole_backup(backup: Backup, flags, bump, capsys) -> None:
+@pytest.mark.parametrize(
+    ("flags", "clock", "expected"),
+    [
+        ((), 10**12, (10**12, 10**12)),
+        ((), 0, (60 + 10**9, 60 + 10**9)),
+        (("--bump-revision=0",), 10**12, (0, 15)),
+    ],
+)
+def test_a_restore_is_bumped_past_the_whole_backup(
+    backup: Backup, *, flags, clock, expected, capsys, monkeypatch
+) -> None:
+    monkeypatch.setattr("esker.ctl.commands.backup.revision_by_clock", lambda: clock)
     backup.fill()
     file = backup.path.parent / "restored.db"
     assert run(["backup", "restore", str(backup.path), str(file), "--to=15", *flags]) == 0
-    assert ("was bumped" in capsys.readouterr().out) == bool(bump)
-    expected = (60 + bump, 60 + bump) if bump else (0, 15)
+    assert ("was bumped" in capsys.readouterr().out) == (not flags)
     assert snapshot_revisions(BboltFile(file.read_bytes())) == expected
     assert sorted(kv.mod_revision for kv in keys_in(file).values()) == list(range(9, 16))
 

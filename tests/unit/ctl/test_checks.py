@@ -142,6 +142,7 @@ def test_repeated_repairs_are_reported() -> None:
     ("changed", "check", "words"),
     [
         ({"alarms": ("NOSPACE",), **NEARLY_FULL}, "full", "space recover"),
+        ({"alarms": ("NOSPACE",), **BY_SPACE}, "full", "alarm disarm"),
         (NEARLY_FULL | BY_SPACE, "nearly-full", "compacted automatically"),
         (NEARLY_FULL, "nearly-full", "eskerctl quota"),
         (NEARLY_FULL | ETCD, "nearly-full", "--quota-backend-bytes"),
