@@ -145,6 +145,7 @@ install_minio() { conda minio 'minio-server=2024.12.*'; }
 install_compat_tools() {
     install_etcd && install_kube_apiserver && conda weed seaweedfs && conda vault vault &&
         install_minio && debian haproxy haproxy && debian caddy caddy &&
+        debian nginx nginx-light &&
         debian go golang-go && debian patroni patroni python3-etcd || return
     can_install || return 0
     [ -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 ] || apt_install golang-etcd-server-dev ||

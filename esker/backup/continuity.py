@@ -31,8 +31,8 @@ from esker.backup.live_keys import LiveKeys, side_by_side, summarize
 from esker.backup.rebuild import open_history, snapshot_changes
 from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, Compacted, Error, KeyValue
-from esker.client.codec import decode
 from esker.client.probes import read_gauge
+from esker.client.transport.codec import decode
 from esker.node.files.restore import SAFE_BUMP
 from esker.objects.quoting import quoted
 

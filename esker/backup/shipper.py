@@ -61,7 +61,7 @@ from esker.client import (
     op,
     rpcs,
 )
-from esker.client.retry import pauses
+from esker.client.runtime.backoff import pauses
 from esker.protocol.codec.protobuf import writer
 from esker.protocol.messages import (
     LeaseTimeToLiveRequest,

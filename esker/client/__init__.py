@@ -3,21 +3,17 @@
     async with esker.connect("10.0.0.1:2379,10.0.0.2:2379") as kv:
         await kv.put("color", "red")
 
-Each module builds on those below it:
+Each layer imports only those below it, and each package's docstring lists its modules:
 
-    blocking, twins, background    the same client for code without asyncio
-    client, op                     the methods that most programs need
-    queues, backlog                job queues
-    mirrors, updates, leading      local copies; read-modify-write; campaigning in the background
-    locks, claims, ticks           locks, semaphores and elections; a holder's schedule
-    receipts, batches              writes that are applied exactly once; sharing them between calls
-    leases, watch, ranges          what else takes more than one call
-    channel, retry, fence          any RPC, with failover, the one retry policy, and a lock's guard
-    namespace                      a prefix for all keys
-    pool, history                  connections and tokens, by endpoint; noticing a restore
-    shared                         the streams that watches, and lease renewals, share
-    connection, codec, tls         gRPC on the wire
-    settings, errors
+    blocking/              the same client for code without asyncio
+    client                 `Client`: the methods of `keys/`, and one for each recipe
+    recipes/               locks, leaders, ticks, updates, mirrors and queues
+    keys/                  ranges, transactions, watches, leases, claims and fences
+    transport/             any RPC, with connections, logins, failover and retries
+    runtime/               forks, threads, the clock and randomness
+    op, settings, errors
+
+`discovery` finds endpoints in DNS, and `probes` reads a member's HTTP pages for the tools.
 """
 
 from __future__ import annotations
@@ -27,18 +23,15 @@ from inspect import signature
 from typing import Any, ParamSpec, TypeVar
 
 from esker.client import op
-from esker.client.blocking import (
+from esker.client.blocking.client import BlockingClient
+from esker.client.blocking.keys import (
     BlockingCall,
-    BlockingClient,
+    BlockingClaim,
     BlockingLease,
-    BlockingLock,
-    BlockingMirror,
-    BlockingQueue,
     BlockingRange,
-    BlockingTick,
     BlockingWatch,
 )
-from esker.client.channel import Call
+from esker.client.blocking.recipes import BlockingLock, BlockingMirror, BlockingQueue, BlockingTick
 from esker.client.client import Client
 from esker.client.discovery import discover
 from esker.client.errors import (
@@ -78,16 +71,16 @@ from esker.client.errors import (
     UserExists,
     UserNotFound,
 )
-from esker.client.leading import Candidate
-from esker.client.leases import Lease
-from esker.client.locks import Lock
-from esker.client.mirrors import Mirror, Snapshot
+from esker.client.keys import Claim, KeyClient, Lease, Range, Watch
 from esker.client.op import TxnResult
-from esker.client.queues import Job, Queue
-from esker.client.ranges import Range
+from esker.client.recipes.leading import Candidate
+from esker.client.recipes.locks import Lock
+from esker.client.recipes.mirror_content import Snapshot, View
+from esker.client.recipes.mirrors import Mirror
+from esker.client.recipes.queues import Job, Queue
+from esker.client.recipes.ticks import Tick
 from esker.client.settings import Settings
-from esker.client.ticks import Tick
-from esker.client.watch import Watch
+from esker.client.transport.call import Call
 from esker.protocol import messages, rpcs
 from esker.protocol.kv import Event, EventType, KeyValue
 
@@ -95,6 +88,7 @@ __all__ = [
     "AuthNotEnabled",
     "AuthenticationFailed",
     "BlockingCall",
+    "BlockingClaim",
     "BlockingClient",
     "BlockingLease",
     "BlockingLock",
@@ -105,6 +99,7 @@ __all__ = [
     "BlockingWatch",
     "Call",
     "Candidate",
+    "Claim",
     "Client",
     "Compacted",
     "Corrupt",
@@ -116,6 +111,7 @@ __all__ = [
     "InvalidToken",
     "Job",
     "JobLost",
+    "KeyClient",
     "KeyValue",
     "Lease",
     "LeaseLost",
@@ -152,6 +148,7 @@ __all__ = [
     "UnsupportedForLearner",
     "UserExists",
     "UserNotFound",
+    "View",
     "Watch",
     "connect",
     "connect_blocking",

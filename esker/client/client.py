@@ -1,45 +1,28 @@
-"""The asyncio client: keys, transactions, watches and leases, and the recipes built on them."""
+"""The asyncio client: `KeyClient`, plus a method for each recipe."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, Literal, TypeVar, get_args, overload
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, TypeVar, overload
 
-from msgspec.structs import replace
-
-from esker.client import op
-from esker.client.channel import Channel
-from esker.client.claims import find_leader, follow_leaders
-from esker.client.errors import Compacted
-from esker.client.leading import Candidate, Work, check_work, lead
-from esker.client.leases import Lease, hold_lease
-from esker.client.locks import Lock, hold_lock
-from esker.client.mirrors import Mirror
-from esker.client.op import Data, HasId, Operation, TxnResult, key_range, to_bytes
-from esker.client.queues import Queue
-from esker.client.ranges import Range
-from esker.client.updates import Change, Updates, adding
-from esker.client.watch import Watch
-from esker.protocol import rpcs
-from esker.protocol.kv import KeyValue, SortOrder, SortTarget
-from esker.protocol.messages import (
-    CompactionRequest,
-    Compare,
-    DeleteRangeResponse,
-    LeaderResponse,
-    PutResponse,
-    RangeRequest,
-    WatchCreateRequest,
-)
+from esker.client.keys import KeyClient
+from esker.client.op import Data, to_bytes
+from esker.client.recipes.batches import Batcher
+from esker.client.recipes.contenders import find_leader, follow_leaders
+from esker.client.recipes.leading import Candidate, Work, check_work, lead
+from esker.client.recipes.locks import Lock, hold_lock
+from esker.client.recipes.mirrors import Mirror
+from esker.client.recipes.queues import Puts, Queue
+from esker.client.recipes.updates import Change, Updates, adding
+from esker.client.settings import Settings
+from esker.protocol.kv import KeyValue
+from esker.protocol.messages import LeaderResponse
 
 Value = TypeVar("Value")
-Order = Literal["key", "version", "create_revision", "mod_revision", "value"]
-
-_SORT_TARGETS = dict(zip(get_args(Order), SortTarget, strict=True))
 
 
-class Client(Channel):
+class Client(KeyClient):
     """A client for esker or etcd, from `connect`. It connects on first use.
 
     Any number of tasks can share a client. On another event loop, or in the child of a fork, it
@@ -47,113 +30,10 @@ class Client(Channel):
     always returned as `bytes`. All methods raise as `call` does.
     """
 
-    async def get(
-        self, key: Data, *, revision: int = 0, serializable: bool = False
-    ) -> KeyValue | None:
-        """Return a key with its value and revisions, or None if it does not exist.
-
-        Args:
-            key: The key.
-            revision: Read the key as it was at this revision. The default is the latest.
-            serializable: Accept stale data from a member, which then needs no quorum.
-        """
-        request = RangeRequest(to_bytes(key), revision=revision, serializable=serializable)
-        found = (await self.call(rpcs.RANGE, request)).kvs
-        return found[0] if found else None
-
-    def range(
-        self,
-        key: Data,
-        end: Data | None = None,
-        *,
-        prefix: bool = False,
-        limit: int = 0,
-        order: Order = "key",
-        reverse: bool = False,
-        revision: int = 0,
-        keys_only: bool = False,
-        serializable: bool = False,
-    ) -> Range:
-        """Return an iterator over the keys in [key, end), or over those with a prefix.
-
-        In key order, the range may have any size: it is read in pages, all at one revision.
-
-        Args:
-            key: The start of the range, or the prefix.
-            end: The end of the range, which is not part of it.
-            prefix: Read all keys that start with `key`.
-            limit: Stop after this many. 0 means no limit.
-            order: The attribute of `KeyValue` to sort by. For any but the key, the member reads the
-                whole range, and responds in one piece.
-            reverse: Sort in descending order.
-            revision: As for `get`.
-            keys_only: Leave the values empty.
-            serializable: As for `get`.
-        """
-        if order not in _SORT_TARGETS:
-            raise ValueError(f"`order` must be one of {', '.join(_SORT_TARGETS)}, not {order!r}")
-        request = replace(_many(key, end, prefix), limit=limit, sort_target=_SORT_TARGETS[order])
-        if reverse or order != "key":
-            request.sort_order = SortOrder.DESCEND if reverse else SortOrder.ASCEND
-        return self.scan(
-            replace(request, revision=revision, keys_only=keys_only, serializable=serializable)
-        )
-
-    def scan(self, request: RangeRequest) -> Range:
-        """Like `range`, for a request that may have revision filters."""
-        if request.count_only or request.limit < 0:
-            raise ValueError("a range cannot have `count_only`, or a negative `limit`")
-        return Range(self, request)
-
-    async def count(self, key: Data, end: Data | None = None, *, prefix: bool = False) -> int:
-        """Return the number of keys in [key, end), or of those with a prefix."""
-        request = replace(_many(key, end, prefix), count_only=True)
-        return (await self.call(rpcs.RANGE, request)).count
-
-    async def put(
-        self, key: Data, value: Data, *, lease: HasId | int = 0, prev_kv: bool = False
-    ) -> PutResponse:
-        """Write a key. The response's `revision` is that of the write.
-
-        Args:
-            key: The key.
-            value: Its new value.
-            lease: A `Lease` or its ID. The key is deleted when the lease ends.
-            prev_kv: Return the pair that was overwritten, as the response's `prev_kv`.
-        """
-        return await self.call(rpcs.PUT, op.put(key, value, lease=lease, prev_kv=prev_kv))
-
-    async def delete(
-        self, key: Data, end: Data | None = None, *, prefix: bool = False, prev_kv: bool = False
-    ) -> DeleteRangeResponse:
-        """Delete one key, the keys in [key, end), or those with a prefix.
-
-        The response's `deleted` counts them, and with `prev_kv`, its `prev_kvs` lists them.
-        """
-        request = op.delete(key, end, prefix=prefix, prev_kv=prev_kv)
-        return await self.call(rpcs.DELETE_RANGE, request)
-
-    async def txn(
-        self,
-        *,
-        when: Iterable[Compare] = (),
-        then: Iterable[Operation] = (),
-        otherwise: Iterable[Operation] = (),
-        idempotent: bool = False,
-    ) -> TxnResult:
-        """Atomically check conditions, and execute one of two lists of operations.
-
-        The result's `succeeded` says which, and its `found` returns what a `get` has read.
-
-        Args:
-            when: Conditions from `op`, all of which must hold.
-            then: What to execute if they do.
-            otherwise: What to execute if they do not.
-            idempotent: As for `call`. If a retry follows an attempt that was applied, the response
-                is that of the retry, whose conditions may no longer hold.
-        """
-        request = op.txn(when=when, then=then, otherwise=otherwise)
-        return TxnResult.of(await self.call(rpcs.TXN, request, idempotent=idempotent))
+    def __init__(self, settings: Settings, endpoints: Sequence[str] | None = None) -> None:
+        super().__init__(settings, endpoints)
+        self._updates = Batcher(Updates)
+        self._puts = Batcher(Puts)
 
     async def update(self, key: Data, change: Change) -> bytes:
         """Replace a key's value with `change(old)`, atomically, and return the new value.
@@ -168,50 +48,12 @@ class Client(Channel):
                 several times, so it must be quick and have no side effects. If it raises, nothing
                 is written, and the exception is passed on.
         """
-        value: bytes = await Updates.submit(self, to_bytes(key), change)
+        value: bytes = await self._updates.submit(self, to_bytes(key), change)
         return value
 
     async def add(self, key: Data, amount: int = 1) -> int:
         """`update` a counter, which is stored as decimal text and starts at 0. Return its value."""
         return int(await self.update(key, adding(to_bytes(key), amount)))
-
-    async def compact(self, revision: int = 0, *, physical: bool = False) -> int:
-        """Discard the history before `revision`, or all of it, and return that revision.
-
-        This affects the whole cluster, whatever the namespace. With `physical`, wait until the
-        member has freed the space. It is no error if that history is gone already.
-        """
-        now = RangeRequest(b"\0", count_only=True)
-        revision = revision or (await self.call(rpcs.RANGE, now)).revision
-        with suppress(Compacted):
-            await self.call(rpcs.COMPACT, CompactionRequest(revision, physical), idempotent=True)
-        return revision
-
-    def watch(
-        self,
-        key: Data,
-        end: Data | None = None,
-        *,
-        prefix: bool = False,
-        start_revision: int = 0,
-        prev_kv: bool = False,
-        progress_notify: bool = False,
-    ) -> Watch:
-        """Return an endless iterator over the changes to a key, to [key, end), or to a prefix.
-
-        If its member fails, the watch resumes on another, without gaps or repeats.
-
-        Args:
-            key: The key, the start of the range, or the prefix.
-            end: The end of the range, which is not part of it.
-            prefix: Watch all keys that start with `key`.
-            start_revision: The first revision to deliver. The default is the next one.
-            prev_kv: Include the previous pair in each event.
-            progress_notify: Let `Watch.responses` also yield the member's periodic progress.
-        """
-        start, range_end = key_range(key, end, prefix=prefix)
-        request = WatchCreateRequest(start, range_end, start_revision, progress_notify)
-        return Watch(self, replace(request, prev_kv=prev_kv))
 
     @overload
     def mirror(self, key: Data, *, prefix: bool = True) -> Mirror[bytes]: ...
@@ -235,7 +77,7 @@ class Client(Channel):
         """Return a local copy of the keys with a prefix, for an `async with` block.
 
         Entering waits for the first load. The content is always that of one revision. It outlasts
-        outages, compactions, restores and forks.
+        outages, compactions, restores and forks, and ends when it is garbage collected.
 
         Args:
             key: The prefix. The mirror's keys are `str`, and lack it.
@@ -244,18 +86,6 @@ class Client(Channel):
                 keeps its last value, and is listed in `errors`.
         """
         return Mirror(self, key, prefix, decode)
-
-    def lease(self, ttl: int = 10) -> AbstractAsyncContextManager[Lease]:
-        """Grant a lease for an `async with` block, keep it alive, and revoke it afterwards.
-
-        If this process dies, the lease's keys are deleted after `ttl`, in whole seconds.
-
-        Raises:
-            LeaseLost: The lease was revoked, could not be renewed in time, or the cluster was
-                restored. The block is canceled at its current `await`, before the lease can expire.
-                A revocation is noticed at the next renewal, within a third of `ttl`.
-        """
-        return hold_lease(self, ttl)
 
     def lock(
         self, name: Data, *, limit: int = 1, ttl: int = 10, wait: float | None = None
@@ -316,10 +146,4 @@ class Client(Channel):
 
     def queue(self, name: Data) -> Queue:
         """Return the queue whose keys are under `name/`. Keep it, and share it between tasks."""
-        return Queue(self, to_bytes(name))
-
-
-def _many(key: Data, end: Data | None, prefix: bool) -> RangeRequest:
-    if end is None and not prefix:
-        raise ValueError("give `end` or `prefix=True`; to read one key, use `get`")
-    return op.get(key, end, prefix=prefix)
+        return Queue(self, to_bytes(name), self._puts)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from esker.protocol import errors as member
 from esker.protocol import status
 from esker.protocol.messages import WatchResponse
 
@@ -211,126 +210,6 @@ class Unimplemented(Rejected):
     """The server does not have this RPC. etcd, for example, lacks esker's extensions."""
 
     code = status.UNIMPLEMENTED
-
-
-# -- from a status to an exception: the only code that looks at the text of an error
-
-_TYPES: dict[type[BaseException], type[Error]] = {
-    member.Compacted: Compacted,
-    member.FutureRevision: FutureRevision,
-    member.LeaseNotFound: LeaseNotFound,
-    member.RequestTooLarge: RequestTooLarge,
-    member.TooManyOps: RequestTooLarge,
-    member.NoSpace: NoSpace,
-    member.Corrupt: Corrupt,
-    member.PermissionDenied: PermissionDenied,
-    member.AuthFailed: AuthenticationFailed,
-    member.NoPasswordUser: AuthenticationFailed,
-    member.UserEmpty: LoginRequired,
-    member.InvalidAuthToken: InvalidToken,
-    member.AuthOldRevision: InvalidToken,
-    member.AuthNotEnabled: AuthNotEnabled,
-    member.UserExists: UserExists,
-    member.UserNotFound: UserNotFound,
-    member.RoleExists: RoleExists,
-    member.RoleNotFound: RoleNotFound,
-    member.RootRoleMissing: RootRoleMissing,
-    member.MemberNotFound: MemberNotFound,
-    member.UnsupportedForLearner: UnsupportedForLearner,
-    member.NotEnoughStarted: Rejected,
-    member.NoLeader: NoLeader,
-    member.TooManyRequests: TooManyRequests,
-    member.Unhealthy: UnhealthyCluster,
-    member.VerifyOnly: Unavailable,
-}
-"""The exception for each of a member's errors that has a type of its own, or a misleading code."""
-
-_BY_TEXT = {status.STATUSES[sent].text: raised for sent, raised in _TYPES.items()} | {
-    "raft proposal dropped": Unavailable,
-    "election: no leader": Rejected,
-    "election: not leader": Rejected,
-    "mutex: session is expired": Rejected,
-    # etcd passes some errors on without translating them.
-    "auth: invalid auth token": InvalidToken,
-    "auth: revision in header is old": InvalidToken,
-    "auth: user name is empty": LoginRequired,
-    "auth: user not found": UserNotFound,
-    "auth: permission denied": PermissionDenied,
-}
-
-_INTERRUPTED_CODES = (
-    status.UNAVAILABLE,
-    status.DEADLINE_EXCEEDED,
-    status.CANCELED,
-    status.INTERNAL,
-)
-_INTERRUPTED_TEXTS = (
-    *("etcdserver: request timed out", "etcdserver: leader changed", "etcdserver: server stopped"),
-    *("context deadline exceeded", "context canceled"),
-)
-"""etcd sends these with the code UNKNOWN at times, and always for locks and elections."""
-
-
-def error_of(code: int, message: str, details: Mapping[str, str] | None = None) -> Error:
-    """Return the exception for a status that a server sent.
-
-    An error that is not known to be a rejection is assumed to leave the outcome open.
-
-    >>> error_of(11, "etcdserver: mvcc: required revision has been compacted")
-    Compacted('etcdserver: mvcc: required revision has been compacted')
-    >>> error_of(14, "etcdserver: server stopped").maybe_applied
-    True
-    """
-    if kind := _BY_TEXT.get(message):
-        if kind is NoSpace and details and "prefix" in details:
-            kind = PrefixQuotaExceeded
-        return kind(message, code, details)
-    if code in _INTERRUPTED_CODES or message.startswith(_INTERRUPTED_TEXTS):
-        return ambiguous(Unavailable(message, code))
-    if code == status.UNKNOWN:
-        return ambiguous(Error(message, code))
-    if code == status.UNIMPLEMENTED:
-        return Unimplemented(message)
-    if code == status.RESOURCE_EXHAUSTED:
-        if "received message larger than max" in message:
-            return RequestTooLarge(message, code)
-        return ambiguous(Error(message, code))  # It may be the response that was too large.
-    return (PermissionDenied if code == status.PERMISSION_DENIED else Rejected)(
-        message, code, details
-    )
-
-
-_BY_HTTP_STATUS: dict[str, tuple[type[Error], int]] = {
-    "400": (Rejected, status.INTERNAL),
-    "401": (Rejected, status.UNAUTHENTICATED),
-    "403": (PermissionDenied, status.PERMISSION_DENIED),
-    "404": (Unimplemented, status.UNIMPLEMENTED),
-    "429": (TooManyRequests, status.UNAVAILABLE),
-}
-
-
-def error_of_http_status(http_status: str, endpoint: str) -> Error:
-    """Return the exception for a response that is not gRPC's, with the code that gRPC gives it.
-
-    A proxy may send any status but those above after it has forwarded the request.
-    """
-    reason = f"HTTP status {http_status}, and no gRPC response"
-    if http_status in _BY_HTTP_STATUS:
-        kind, code = _BY_HTTP_STATUS[http_status]
-        return kind(f"{endpoint}: {reason}", code)
-    is_outage = http_status in ("502", "503", "504")
-    return ambiguous((Unavailable if is_outage else Error)(f"{endpoint}: {reason}"))
-
-
-def error_of_cancellation(response: WatchResponse) -> Error:
-    """Return the exception for a watch that the server has canceled."""
-    reason = response.cancel_reason.rpartition(" desc = ")[2]
-    if response.compact_revision:
-        reason = status.STATUSES[member.Compacted].text
-    kind = _BY_TEXT.get(reason, Rejected)
-    error = kind(reason or "the member canceled the watch without giving a reason")
-    error.cancellation = response
-    return error
 
 
 def ambiguous(error: Error) -> Error:

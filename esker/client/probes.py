@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from esker.client.errors import Error, Unreachable
 from esker.client.settings import Address, Settings
-from esker.client.tls import describe_failure, make_context
+from esker.client.transport.tls import describe_failure, make_context
 from esker.protocol.quota_sizes import NO_QUOTA_BYTES
 from esker.protocol.tls_trust import presented_expiry
 

@@ -20,13 +20,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, NoReturn, Self
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
-from esker.client import BlockingClient, Client, connect
-from esker.client.background import Runner
+from esker.client import BlockingClient, Client, Settings
+from esker.client.runtime.background import Runner
 from esker.node.config import values
 from esker.node.runtime.logs import LEVELS
 from esker.process import supervisor
@@ -51,11 +52,14 @@ _WILDCARDS = ("0.0.0.0", "::")
 
 _sockets: WeakSet[socket.socket] = WeakSet()
 """The connections to supervisors. A forked child closes them, or it would keep the member alive."""
+_handed_over: ContextVar[socket.socket | None] = ContextVar("esker.handed_over", default=None)
+"""The one that a new supervisor inherits. gevent's `subprocess` runs the hooks of a fork."""
 
 
 def _close_sockets() -> None:
     for each in list(_sockets):
-        each.close()
+        if each is not _handed_over.get():
+            each.close()
 
 
 os.register_at_fork(after_in_child=_close_sockets)
@@ -191,9 +195,8 @@ class EmbeddedMember:
         """Return a client of this member, which fails over to the others. The options are those of
         `esker.connect`.
         """
-        client = connect([self.endpoint], **{"fail_fast": False, **options})
-        client.endpoints = _Endpoints(self.endpoint, self._others)  # type: ignore[assignment]
-        return client
+        settings = Settings([self.endpoint], **{"fail_fast": False, **options})
+        return Client(settings, _Endpoints(self.endpoint, self._others))
 
     def connect_blocking(self, **options: Any) -> BlockingClient:
         """Like `connect`, for code without asyncio."""
@@ -322,6 +325,7 @@ class _Connection:
             return self._dial()
         ours, theirs = socket.socketpair()
         _sockets.update((ours, theirs))
+        _handed_over.set(theirs)
         with theirs, ExitStack() as on_error:
             on_error.callback(ours.close)
             status = subprocess.call(

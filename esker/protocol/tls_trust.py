@@ -38,4 +38,5 @@ def presented_expiry(connection: ssl.SSLSocket) -> float | None:
 
 def _presented(connection: Any) -> list[dict[str, Any]]:
     # Python 3.13 makes this method public, but its version returns undecoded certificates.
-    return [each.get_info() for each in connection._sslobj.get_unverified_chain() or ()]
+    chain = connection._sslobj.get_unverified_chain()  # noqa: SLF001
+    return [each.get_info() for each in chain or ()]

@@ -16,7 +16,7 @@ from esker.backup.moments import Moment
 from esker.backup.rebuild import keys_at
 from esker.backup.times import describe_history, revision_at
 from esker.client import BlockingClient, Compacted, KeyValue, PermissionDenied, rpcs
-from esker.client.codec import decode
+from esker.client.transport.codec import decode
 from esker.protocol.messages import RangeRequest, ResponseHeader
 from esker.snapshots.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError

@@ -14,6 +14,7 @@ import esker
 from esker import client
 from esker.client import Client, EventType, op, rpcs
 from esker.client import messages as m
+from esker.client.transport.channel import Channel
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import Programs, on_each_server, started
@@ -121,7 +122,7 @@ async def test_every_read_decodes(kv: Client, server: Programs) -> None:
 async def test_a_range_is_read_at_one_revision_in_bounded_pages(
     kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("esker.client.ranges.PAGE_BYTES", 10_000)
+    monkeypatch.setattr("esker.client.keys.ranges.PAGE_BYTES", 10_000)
     keys = [b"k/%03d" % number for number in range(100)]
     written = await kv.txn(then=[op.put(key, bytes(995)) for key in keys])
     pairs, found, sizes = kv.range("k/", prefix=True), [], []
@@ -260,7 +261,7 @@ async def test_deleting_the_key_interrupts_the_holder(kv: Client) -> None:
 async def test_a_lease_that_ends_before_its_key_is_queued_is_a_lost_lock(
     kv: Client, member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    call = Client.call
+    call = Channel.call
 
     async def expire_after_grant(self, rpc, request=None, **options):
         response = await call(self, rpc, request, **options)
@@ -268,7 +269,7 @@ async def test_a_lease_that_ends_before_its_key_is_queued_is_a_lost_lock(
             await asyncio.to_thread(member.expire_leases)
         return response
 
-    monkeypatch.setattr(Client, "call", expire_after_grant)
+    monkeypatch.setattr(Channel, "call", expire_after_grant)
     with pytest.raises(client.LockLost):
         async with kv.lock("m", ttl=600):
             pytest.fail("a lock without a lease")

@@ -15,12 +15,15 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.harness import Member
 
 
-def run(script: str, member: Member) -> list[str]:
+def run(script: str, member: Member, prelude: str = "") -> list[str]:
     """Return the lines that a program prints. It must print nothing to stderr."""
     header = f"import asyncio, os, sys, threading, time, esker\nAT = {member.endpoint!r}\n"
     command = [sys.executable, "-W", "error::ResourceWarning", "-W", "ignore:This process", "-u"]
     done = subprocess.run(
-        [*command, "-c", header + dedent(script)], capture_output=True, text=True, check=False
+        [*command, "-c", prelude + header + dedent(script)],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")
     return done.stdout.splitlines()
@@ -88,6 +91,27 @@ def test_an_asyncio_client_moves_between_loops_and_processes(shared: Member) -> 
     asyncio.run(main())
     """
     assert run(script, shared) == ["b'first'", "True"]
+
+
+def test_a_fork_that_runs_no_hooks(shared: Member) -> None:
+    """uWSGI forks like this."""
+    script = """
+    import ctypes
+    kv = esker.connect_blocking(AT)
+    flags, events = kv.mirror("c-fork/"), kv.watch("c-fork/a")
+    left, leave = os.pipe()
+    with kv.lock("c-fork", ttl=60):
+        time.sleep(0.2)  # No other thread may be waiting for the GIL.
+        if not ctypes.PyDLL(None).fork():
+            os.read(left, 1)
+            flags.reach(kv.put("c-fork/a", "free").revision)
+            print(flags["a"], next(events).kv.value)
+            os._exit(0)
+    os.write(leave, b"!")
+    os.wait()
+    print(next(events).kv.value)
+    """
+    assert run(script, shared) == ["b'free' b'free'", "b'free'"]
 
 
 def test_a_dropped_client_leaves_no_socket_or_thread(shared: Member) -> None:

@@ -33,7 +33,7 @@ async def kv(member: Member) -> AsyncIterator[Client]:
 
 
 def streams_started(kv: Client) -> int:
-    (connection,) = kv._pool._links.connections
+    (connection,) = kv._channel.pool._owners.get().links.connections
     return (connection.http2.last_id + 1) // 2
 
 
@@ -60,7 +60,7 @@ async def test_watches_share_a_stream_and_resume_together(kv: Client, member: Me
 async def test_a_slow_reader_holds_little_misses_nothing_and_delays_nobody(
     kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("esker.client.shared.WATCH_BUFFER_BYTES", 25_000)
+    monkeypatch.setattr("esker.client.transport.multiplex.WATCH_BUFFER_BYTES", 25_000)
     async with kv.watch("a") as slow, kv.watch("a") as fast:
         revisions = []
         for _ in range(40):

@@ -208,7 +208,7 @@ def test_a_compaction_overtakes_the_preview(
     member = start()
     revision = fill_and_delete(member, 30)
     member.client.put(b"other", b"")
-    monkeypatch.setattr("esker.client.ranges.PAGE_KEYS", 2)
+    monkeypatch.setattr("esker.client.keys.ranges.PAGE_KEYS", 2)
     before_request(monkeypatch, "kv/range", 8, lambda: member.client.compact(revision + 1))
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert f"compacted, and the oldest one available is {revision + 1}." in done.err

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import time
@@ -11,6 +12,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 import esker
+from esker.client import Rejected, RequestTooLarge, op
 from tests.cluster.certificates import Authority
 from tests.cluster.client import Client
 from tests.cluster.conftest import NewCluster
@@ -23,7 +25,7 @@ pytestmark = pytest.mark.compat
 
 HAPROXY = """
 global
-    maxconn 100
+    maxconn 300
 defaults
     mode http
     timeout connect 5s
@@ -32,6 +34,22 @@ defaults
 listen esker
     bind {address}
     server n1 {member} ssl ca-file {ca} alpn {alpn}
+"""
+NGINX = """
+daemon off;
+master_process off;
+pid nginx.pid;
+events {{}}
+http {{
+    access_log off;
+    client_body_temp_path body; proxy_temp_path body; fastcgi_temp_path body;
+    uwsgi_temp_path body; scgi_temp_path body;
+    upstream esker {{ server {member}; keepalive 256; }}
+    server {{
+        listen {address} http2;
+        location / {{ grpc_pass grpc://esker; }}
+    }}
+}}
 """
 CADDY = """{{
     admin off
@@ -92,10 +110,30 @@ def check_http(url: str) -> None:
         assert client.send("GET", "/ui/")[0] == 200 and client.send("GET", "/none")[0] == 404
 
 
+async def connections_for_many_calls(url: str) -> int:
+    """Make more calls at a time than a proxy allows on one connection."""
+    loop, dialed = asyncio.get_running_loop(), []
+    connect = loop.create_connection
+    loop.create_connection = lambda *args, **options: dialed.append(1) or connect(*args, **options)
+    async with esker.connect(url, timeout=30) as kv, kv.watch("many") as watch:
+        writes = await asyncio.gather(*(kv.put("many", "") for _ in range(600)))
+        revisions = [(await anext(watch)).kv.mod_revision for _ in writes]
+        assert revisions == sorted(each.revision for each in writes)
+    return len(dialed)
+
+
 @pytest.mark.parametrize("alpn", ["h2,http/1.1", "h2"])
 def test_haproxy(member: Member, alpn: str) -> None:
     with proxy(member, "haproxy -f config", HAPROXY, alpn=alpn) as url:
         check_http(url)
+        assert asyncio.run(connections_for_many_calls(url)) == 1
+
+
+def test_nginx(member: Member) -> None:
+    with proxy(member, f"nginx -e stderr -p {member.directory} -c config", NGINX) as url:
+        assert asyncio.run(connections_for_many_calls(url)) == 1
+        with esker.connect_blocking(url, timeout=30) as kv, pytest.raises(RequestTooLarge):
+            kv.put("large", bytes(1200 << 10))
 
 
 def test_caddy(member: Member) -> None:
@@ -121,3 +159,19 @@ def test_etcds_grpc_proxy(member: Member) -> None:
             for key, watch in watches.items():
                 kv.put(key, "1", lease=lease)
                 assert next(watch).kv.key == key.encode()
+
+
+@needs_reference
+async def test_recipes_through_etcds_grpc_proxy(member: Member) -> None:
+    flags = "--endpoints={member} --listen-addr={address}"
+    with proxy(member, f"{REFERENCE.etcd} grpc-proxy start {flags}") as url:
+        async with esker.connect(url, timeout=30) as kv, kv.mirror("f/") as mirror:
+            with pytest.raises(Rejected, match="duplicate key"):
+                await kv.txn(then=[op.put("a", "1"), op.put("a", "2")])
+            jobs = kv.queue("q")
+            await asyncio.gather(*(jobs.put("", id=name) for name in "abac"))
+            assert await jobs.count() == 3
+            written = time.monotonic()
+            await asyncio.to_thread(
+                wait_until, "a confirmation", lambda: time.monotonic() - mirror.age > written + 0.1
+            )

@@ -13,7 +13,7 @@ from esker.analyzer.analysis import analyze
 from esker.analyzer.report_json import json_of
 from esker.analyzer.source import SourceError, open_source
 from esker.client import Unimplemented, rpcs
-from esker.client.errors import error_of
+from esker.client.transport.statuses import error_of
 from esker.ctl.options import fail
 from esker.ctl.progress import TERMINAL
 from esker.ctl.ui.source import About, Handler, Reports

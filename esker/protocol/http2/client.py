@@ -15,7 +15,7 @@ from esker.protocol.http2.sender import Http2Stream, Sender
 
 STREAM_WINDOW: Final = 4 << 20
 """How far a server may get ahead of the reader of one stream, in bytes."""
-_STREAM_ID_MAX: Final = 1 << 29
+STREAM_ID_MAX: Final = 1 << 29
 """A connection is replaced well before its stream IDs run out."""
 _CACHE_ENTRIES_MAX: Final = 32
 _STREAMS_MAX: Final = int(Setting.MAX_CONCURRENT_STREAMS)
@@ -46,9 +46,13 @@ class ClientEndpoint(Endpoint):
         self._parse = parse
         self._cache: dict[bytes, object] = {}
 
+    @property
+    def streams_max(self) -> int:
+        """How many streams the server allows at a time."""
+        return self.peer_settings.get(_STREAMS_MAX, STREAM_ID_MAX)
+
     def can_open(self) -> bool:
-        streams_max = self.peer_settings.get(_STREAMS_MAX, _STREAM_ID_MAX)
-        return len(self._streams) < streams_max and self.last_id < _STREAM_ID_MAX
+        return len(self._streams) < self.streams_max
 
     def open(self) -> int:
         """Return the ID of a new stream, whose headers must be sent before the next is opened."""

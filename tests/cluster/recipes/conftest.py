@@ -10,7 +10,7 @@ import pytest
 import esker
 from esker.client import Unreachable, rpcs
 from esker.client.errors import ambiguous
-from esker.client.pool import Link
+from esker.client.transport.link import Link
 from tests.cluster.test_client import PATIENCE, kv, member, own_member  # noqa: F401
 
 

@@ -45,7 +45,7 @@ async def test_a_namespace_hides_all_other_keys(kv, member):
 
 
 async def test_a_limit_and_an_order(kv, monkeypatch):
-    monkeypatch.setattr("esker.client.ranges.PAGE_KEYS", 2)
+    monkeypatch.setattr("esker.client.keys.ranges.PAGE_KEYS", 2)
     for key, value in zip("cadbe", "54321", strict=True):
         await kv.put(key, value)
     for options, expected in [

@@ -3,11 +3,10 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from msgspec.structs import replace
 
 from esker import client
 from esker.client import op, rpcs
-from tests.cluster.etcd_programs import on_each_server
+from tests.cluster.etcd_programs import REFERENCE, Programs, on_each_server
 from tests.cluster.harness import wait_until
 from tests.cluster.recipes.conftest import eventually
 from tests.cluster.test_client_lifetime import run
@@ -53,7 +52,7 @@ def test_other_threads_see_whole_transactions(blocking):
 
 @pytest.mark.usefixtures("own_member")
 async def test_age_grows_only_during_an_outage(kv, other, member, monkeypatch):
-    monkeypatch.setattr("esker.client.mirrors._CONFIRM_SECONDS", 0.2)
+    monkeypatch.setattr("esker.client.recipes.mirror_follower._CONFIRM_SECONDS", 0.2)
     await kv.put("a", "1")
     async with kv.mirror("a", prefix=False) as copy:
         await other.put("elsewhere", "")
@@ -70,7 +69,7 @@ async def test_age_grows_only_during_an_outage(kv, other, member, monkeypatch):
 
 @pytest.mark.usefixtures("own_member")
 async def test_a_mirror_reloads_after_a_compaction(kv, blocking, monkeypatch):
-    monkeypatch.setattr("esker.client.shared.WATCH_BUFFER_BYTES", 1)
+    monkeypatch.setattr("esker.client.transport.multiplex.WATCH_BUFFER_BYTES", 1)
     await kv.put("f/old", "")
     async with kv.mirror("f/", prefix=True) as flags:
         # This blocks the loop, so the watch is not even created before the compaction.
@@ -114,13 +113,16 @@ def test_recipes_work_in_the_child_of_a_fork(member):
 
 async def test_reach_does_not_skip_a_delete_that_the_watch_has_yet_to_deliver(kv, monkeypatch):
     """The put arrives while `reach` asks whether the keys are as they were, which they are."""
-    events, responses, call = asyncio.Semaphore(0), client.Watch.responses, client.Client.call
+    events, receive, call = asyncio.Semaphore(0), client.Watch._receive, client.Client.call
 
     async def held_back(watch):
-        async for response in responses(watch):
-            for event in response.events:
-                await events.acquire()
-                yield replace(response, events=[event])
+        response = await receive(watch)
+        if response.events:
+            await events.acquire()
+        return response
+
+    async def like_a_proxy(watch, revision):
+        return False
 
     async def overtaken(channel, rpc, request, **options):
         if rpc is not rpcs.TXN:
@@ -131,10 +133,48 @@ async def test_reach_does_not_skip_a_delete_that_the_watch_has_yet_to_deliver(kv
         events.release()
         return response
 
-    monkeypatch.setattr(client.Watch, "responses", held_back)
+    monkeypatch.setattr(client.Watch, "_receive", held_back)
+    monkeypatch.setattr(client.Watch, "catch_up", like_a_proxy)
     async with kv.mirror("f/") as flags:
         await kv.put("f/gone", "")
+        await eventually(lambda: events._waiters)
         deleted = await kv.delete("f/gone")
         monkeypatch.setattr(client.Client, "call", overtaken)
         await flags.reach(deleted.revision)
         assert flags == {}
+
+
+async def test_callers_of_reach_share_their_work(kv, other, server, monkeypatch):
+    scans, call = [], client.Client.call
+
+    async def counting(self, rpc, request=None, **options):
+        if rpc is rpcs.TXN:
+            scans.append(request)
+        return await call(self, rpc, request, **options)
+
+    async with kv.mirror("f/") as flags:
+        await flags.reach((await other.put("f/a", "")).revision)
+        changes = flags.changes()
+        await anext(changes)
+        monkeypatch.setattr(client.Client, "call", counting)
+        elsewhere = await other.put("g", "")
+        await asyncio.gather(*(flags.reach(elsewhere.revision) for _ in range(50)))
+        is_exact = server in (Programs(), REFERENCE)
+        assert len(scans) <= (0 if is_exact else 1)
+        changed = asyncio.ensure_future(anext(changes))
+        await other.put("f/b", "")
+        assert await changed == {"a": b"", "b": b""}
+
+
+def test_a_dropped_mirror_ends_unless_its_changes_are_read(blocking):
+    def decode(value):
+        decoded.append(value)
+
+    decoded = []
+    blocking.mirror("f/", decode=decode)
+    changes = blocking.mirror("f/").changes()
+    assert next(changes) == {}
+    for value in (b"1", b"2"):
+        blocking.put("f/a", value)
+        assert next(changes) == {"a": value}
+    assert decoded == []

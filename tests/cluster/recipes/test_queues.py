@@ -50,7 +50,7 @@ async def test_competing_consumers_do_each_job_once(kv, other):
 
 
 async def test_a_consumer_waits_for_a_job_and_for_a_release(kv, other, monkeypatch):
-    monkeypatch.setattr("esker.client.backlog._POLL_SECONDS", 600)
+    monkeypatch.setattr("esker.client.recipes.backlog._POLL_SECONDS", 600)
 
     async def take():
         async with other.queue("q").take() as job:
@@ -135,7 +135,7 @@ async def test_interrupted_calls_take_effect_once(kv, other, lose, what):
 
 
 async def test_only_the_head_of_the_queue_is_read(kv, monkeypatch):
-    monkeypatch.setattr("esker.client.backlog._PAGE_KEYS", 4)
+    monkeypatch.setattr("esker.client.recipes.backlog._PAGE_KEYS", 4)
     jobs, call, read = kv.queue("q"), Client.call, []
     await asyncio.gather(*(jobs.put(str(number)) for number in range(500)))
 
@@ -149,8 +149,8 @@ async def test_only_the_head_of_the_queue_is_read(kv, monkeypatch):
         for _ in range(9):
             await claimed.enter_async_context(jobs.take())
         monkeypatch.setattr(Client, "call", counting)
-        monkeypatch.setattr("esker.client.backlog._RESCAN_SECONDS", 600)
-        monkeypatch.setattr("esker.client.backlog._FRESH_SECONDS", 0)
+        monkeypatch.setattr("esker.client.recipes.backlog._RESCAN_SECONDS", 600)
+        monkeypatch.setattr("esker.client.recipes.backlog._FRESH_SECONDS", 0)
         fresh = kv.queue("q")
         for value, most in [(b"9", 30), (b"10", 8)]:  # Then it also skips the claimed pages.
             async with fresh.take() as job:

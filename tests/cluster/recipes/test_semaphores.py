@@ -48,8 +48,7 @@ async def test_a_full_semaphore_is_busy_and_another_limit_is_rejected(kv, other)
         assert await kv.count("s/", prefix=True) == 1
 
 
-async def test_short_locks_share_a_lease_unless_the_block_has_used_it(kv, monkeypatch):
-    monkeypatch.setattr("esker.client.locks._BUSY_SECONDS", 600)
+async def test_short_locks_share_a_lease_unless_the_block_has_used_it(kv):
     keys = []
     for is_used in (False, False, True, False):
         async with kv.lock("s", ttl=600) as lock:
@@ -57,11 +56,11 @@ async def test_short_locks_share_a_lease_unless_the_block_has_used_it(kv, monkey
             if is_used:
                 await kv.put("attached", "", lease=lock.lease)
         assert await kv.count("", prefix=True) == 0
-    assert keys[0] != keys[1] == keys[2] != keys[3]
+    assert keys[0] == keys[1] == keys[2] != keys[3]
 
 
 async def test_a_waiter_notices_that_its_claim_was_deleted(kv, other, monkeypatch):
-    monkeypatch.setattr("esker.client.locks._POLL_SECONDS", 0.2)
+    monkeypatch.setattr("esker.client.recipes.locks._POLL_SECONDS", 0.2)
     async with kv.lock("s"), AsyncExitStack() as stack:
         waiter = asyncio.create_task(stack.enter_async_context(other.lock("s", ttl=600)))
         await until_queued(kv, "s", 2)
@@ -85,8 +84,7 @@ def test_an_inner_block_of_the_same_name_leaves_the_outer_one_fenced(blocking, m
     assert blocking.get("written") is None
 
 
-async def test_a_revoked_spare_lease_is_replaced(kv, member, monkeypatch):
-    monkeypatch.setattr("esker.client.locks._BUSY_SECONDS", 600)
+async def test_a_revoked_spare_lease_is_replaced(kv, member):
     for _ in range(3):
         async with kv.lock("s", ttl=600) as lock:
             assert await kv.get(lock.key)
@@ -115,8 +113,7 @@ def test_a_generator_that_is_collected_on_the_clients_thread_releases_its_lock(b
         assert blocking.count("s/", prefix=True) == 1
 
 
-async def test_a_late_claim_does_not_bring_a_released_lock_back(kv, lose, monkeypatch):
-    monkeypatch.setattr("esker.client.locks._BUSY_SECONDS", 600)
+async def test_a_late_claim_does_not_bring_a_released_lock_back(kv, lose):
     late = lose(b"invoices/", "request")
     for name in ("before", "invoices"):
         async with kv.lock(name, ttl=600):

@@ -59,7 +59,7 @@ async def test_a_bad_change_fails_alone(kv):
 
 
 async def test_an_exception_on_a_stale_value_does_not_count(kv, monkeypatch):
-    monkeypatch.setattr("esker.client.batches._LINGER_SECONDS", 60)
+    monkeypatch.setattr("esker.client.recipes.batches._LINGER_SECONDS", 60)
     await kv.update("n", lambda old: "none")
     await kv.put("n", "1")
     assert await kv.add("n") == 2
@@ -74,12 +74,12 @@ async def test_a_key_keeps_its_lease_and_an_unchanged_value_is_not_written(kv):
         assert (pair.value, pair.version, pair.lease) == (b"2", 2, lease.id)
 
 
-async def test_a_lost_lock_fails_only_its_own_call_of_a_batch(kv, other):
+async def test_a_lost_lock_fails_only_its_own_call_of_a_batch(kv, other, monkeypatch):
+    monkeypatch.setattr("esker.client.keys.claims._UNWATCHED_SECONDS", 600)
     arrived = asyncio.Barrier(2)
 
     async def add(name):
         async with kv.lock(name) as lock:
-            lock._watching.cancel()
             if name == "lost":
                 await other.delete(lock.key)
             await arrived.wait()

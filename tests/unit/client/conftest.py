@@ -31,5 +31,5 @@ async def kv(server: StubServer, other: StubServer) -> AsyncIterator[Client]:
 
 @pytest.fixture(autouse=True)
 def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("esker.client.retry.PAUSE_SECONDS_MIN", 0.001)
-    monkeypatch.setattr("esker.client.retry.PAUSE_SECONDS_MAX", 0.001)
+    monkeypatch.setattr("esker.client.runtime.backoff.PAUSE_SECONDS_MIN", 0.001)
+    monkeypatch.setattr("esker.client.runtime.backoff.PAUSE_SECONDS_MAX", 0.001)

@@ -15,6 +15,7 @@ from hpack import Encoder
 
 from esker import client
 from esker.client import Settings, connect
+from esker.client.transport.tls import describe_failure
 from esker.protocol.http2.frames import ErrorCode, go_away
 
 
@@ -52,6 +53,7 @@ GRPC_7 = [("content-type", "application/grpc"), ("grpc-status", "7"), ("grpc-mes
         (403, [], 7, client.PermissionDenied, client.PermissionDenied),
         (503, GRPC_7, 7, client.PermissionDenied, client.PermissionDenied),
         (404, [], 12, client.Unimplemented, client.Unimplemented),
+        (413, [], 8, client.RequestTooLarge, client.RequestTooLarge),
         (429, [], 14, client.TooManyRequests, client.TooManyRequests),
         (502, [], 14, client.Unavailable, client.OutcomeUnknown),
         (500, [], 2, client.Error, client.OutcomeUnknown),
@@ -121,7 +123,7 @@ async def test_too_many_pings_is_named_and_doubles_the_interval(
         if isinstance(event, PingReceived):
             connection.close_connection(ErrorCodes.ENHANCE_YOUR_CALM, b"too_many_pings")
 
-    monkeypatch.setattr("esker.client.connection.PING_SECONDS_MIN", 0)
+    monkeypatch.setattr("esker.client.transport.connection.PING_SECONDS_MIN", 0)
     options = {"keepalive_time": 0.01, "timeout": None, "retry_timeout": 0}
     async with serving(react) as endpoint, connect(endpoint, **options) as kv:
         for seconds in ("0.02", "0.04", "0.08"):
@@ -140,3 +142,12 @@ async def test_too_many_pings_is_named_and_doubles_the_interval(
 )
 def test_every_url_that_a_member_listens_on_is_an_endpoint(endpoint: str, address: tuple) -> None:
     assert Settings().address_of(endpoint) == address
+
+
+def test_windows_errors_keep_their_meaning() -> None:
+    """Its proactor reports them with the number of EINVAL."""
+    refused = ConnectionRefusedError(22, "The remote computer refused the network connection")
+    unreachable = OSError(22, "The network location cannot be reached")
+    refused.winerror, unreachable.winerror = 1225, 1231
+    assert describe_failure(refused) == "Connection refused"
+    assert describe_failure(unreachable) == "The network location cannot be reached"

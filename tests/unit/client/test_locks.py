@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 
 import pytest
+import uvloop
 
-from esker.client import Client, Unavailable, connect, leases, op
+from esker.client import Client, LeaseLost, Unavailable, connect, op
 from esker.client import messages as m
 from tests.unit.client.stub_server import HANG, Abort, StubServer
 from tests.unit.waiting import until
@@ -37,8 +39,9 @@ async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
 ) -> None:
     """Writes time out although they are applied, while the lease stays valid."""
     # The TTL of 1 s only bounds the retries. The lease lasts a minute without a renewal.
-    monkeypatch.setattr(leases, "_TRUSTED_SHARE", 60)
-    monkeypatch.setattr(leases, "_RENEWALS_PER_TTL", 1 / 60)
+    monkeypatch.setattr("esker.client.keys.sessions._TRUSTED_SHARE", 60)
+    for module in ("leases", "sessions"):
+        monkeypatch.setattr(f"esker.client.keys.{module}.RENEWALS_PER_TTL", 1 / 60)
 
     def play(_script: object, _requests: object, context: object) -> object:
         request = server.requests[-1]
@@ -50,7 +53,7 @@ async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
 
     monkeypatch.setattr(server, "_play", play)
     async with connect(server.endpoint) as kv:
-        with pytest.raises(Unavailable, match="could not queue"):
+        with pytest.raises(Unavailable, match="no claim was made"):
             async with kv.lock("m"):
                 pytest.fail("the lock was never acquired")
     assert m.LeaseRevokeRequest(7) in server.requests
@@ -60,13 +63,31 @@ async def test_a_key_that_cannot_be_queued_does_not_block_the_lock(
 async def test_wait_bounds_an_entry_that_gets_no_response(
     server: StubServer, answered: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("esker.client.locks.ENTRY_SECONDS_MIN", 0)
-    monkeypatch.setattr("esker.client.locks._WITHDRAW_SECONDS", 0.01)
+    monkeypatch.setattr("esker.client.recipes.locks.ENTRY_SECONDS_MIN", 0)
+    monkeypatch.setattr("esker.client.keys.claims._WITHDRAW_SECONDS", 0.01)
+    monkeypatch.setattr("esker.client.keys.leases._REVOKE_SECONDS", 0.01)
     server.scripts = [[m.LeaseGrantResponse(1, 7, 6000)]][:answered] + [[HANG]] * 9
     async with connect(server.endpoint, timeout=None, retry_timeout=None) as kv:
         with pytest.raises(Unavailable, match="in time"):
             async with asyncio.timeout(50), kv.lock("m", wait=0.1):
                 pytest.fail("the lock was never acquired")
+
+
+def test_check_sees_time_pass_under_uvloop(
+    server: StubServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its clock advances only between iterations."""
+    monkeypatch.setattr("esker.client.keys.sessions._TRUSTED_SHARE", 0.3 / 600)
+    server.scripts = [[m.LeaseGrantResponse(1, 7, 600)]]
+
+    async def work() -> None:
+        async with connect(server.endpoint) as kv, kv.lease(600) as lease:
+            time.sleep(0.3)  # noqa: ASYNC251
+            lease.check()
+            pytest.fail("the lease may have expired")
+
+    with pytest.raises(LeaseLost):
+        uvloop.run(work())
 
 
 # -- mistakes in a transaction or a lease are reported before anything is sent

@@ -16,7 +16,7 @@ import pytest
 from esker import client
 from esker.client import Client, connect, op, rpcs
 from esker.client import messages as m
-from esker.client.errors import error_of
+from esker.client.transport.statuses import error_of
 from esker.protocol import errors as member_errors
 from esker.protocol.http2.client import STREAM_WINDOW
 from esker.protocol.status import STATUSES
@@ -188,7 +188,7 @@ async def test_a_write_in_progress_survives_a_graceful_shutdown(
     first = asyncio.create_task(kv.put("a", "b"))
     await until(lambda: server.requests)
     server.server.stop(grace=60)
-    await until(lambda: not kv._pool._links.current[server.endpoint].connection.is_usable)
+    await until(lambda: not kv._channel.pool.ready(server.endpoint))
     await kv.put("c", "d")
     proceed.set()
     assert (await first).revision == 7
@@ -258,7 +258,7 @@ def test_importing_the_client_does_not_import_the_server() -> None:
     code = "import sys, esker; esker.connect(); print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     packages = {name.split(".")[1] for name in loaded if name.startswith("esker.")}
-    assert packages == {"client", "distributions", "protocol"}
+    assert packages == {"client", "protocol"}
     assert not {"aiohttp", "lmdb", "click", "cryptography", "dns", "h2"} & set(loaded)
 
 
@@ -269,3 +269,70 @@ async def test_a_patient_client_waits_for_its_only_member_to_vote_again(server: 
         with pytest.raises(client.UnsupportedForLearner):
             await kv.put("a", "b")
         assert (await kv.with_options(fail_fast=False).put("a", "b")).revision == 5
+
+
+@pytest.mark.parametrize(
+    ("failure", "expected", "code"),
+    [
+        (Abort(2, "etcdserver: duplicate key given in txn request"), client.Rejected, 3),
+        (Abort(2, "etcdserver: requested lease not found"), client.LeaseNotFound, 5),
+        (Abort(2, "etcdserver: request timed out"), client.OutcomeUnknown, 14),
+        (Abort(8, "trying to send message larger than max (9 vs. 8)"), client.RequestTooLarge, 8),
+        (
+            Abort(8, "grpc: trying to send message larger than max (9 vs. 8)"),
+            client.OutcomeUnknown,
+            8,
+        ),
+    ],
+)
+async def test_the_errors_of_etcds_grpc_proxy(
+    kv: Client, server: StubServer, failure: Abort, expected: type[client.Error], code: int
+) -> None:
+    server.scripts = [[failure]]
+    with pytest.raises(expected) as raised:
+        await kv.put("a", "b")
+    assert raised.value.code == code
+
+
+async def test_a_physical_compaction_outlasts_the_timeouts(server: StubServer) -> None:
+    proceed = threading.Event()
+    server.scripts = [[proceed, b""]]
+    async with connect(server.endpoint, timeout=0.05, retry_timeout=0) as kv:
+        compacting = asyncio.create_task(kv.compact(7, physical=True))
+        await asyncio.wait([compacting], timeout=0.2)
+        proceed.set()
+        assert await compacting == 7
+
+
+async def test_a_compaction_whose_response_was_lost_has_succeeded(
+    kv: Client, server: StubServer, other: StubServer
+) -> None:
+    server.scripts = [[AMBIGUOUS[0]]]
+    other.scripts = [[Abort(11, "etcdserver: mvcc: required revision has been compacted")]]
+    assert await kv.compact(7) == 7
+
+
+async def test_calls_beyond_the_stream_limit_wait_on_the_same_connection() -> None:
+    with closing(StubServer(max_concurrent_streams=4)) as server:
+        async with connect(server.endpoint, timeout=60, retry_timeout=60) as kv:
+            calls = [asyncio.create_task(kv.put("a", str(number))) for number in range(60)]
+            await until(lambda: server.requests)
+            calls.pop().cancel()
+            await asyncio.gather(*calls)
+        assert {int(each.value) for each in server.requests} >= set(range(59))
+        assert len(server.peers) == 1
+
+
+async def test_a_queued_write_is_known_not_to_have_been_sent(other: StubServer) -> None:
+    with closing(StubServer(max_concurrent_streams=1)) as server:
+        server.scripts = [[HANG]]
+        async with connect([server.endpoint, other.endpoint], timeout=60) as kv:
+            stuck = asyncio.create_task(kv.put("a", "sent"))
+            await until(lambda: server.requests)
+            queued = asyncio.create_task(kv.put("a", "queued"))
+            await asyncio.sleep(0)
+            server.close()
+            await queued
+            with pytest.raises(client.OutcomeUnknown):
+                await stuck
+    assert other.requests == [op.put("a", "queued")]

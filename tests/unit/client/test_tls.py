@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from esker.client import InvalidSettings, Unreachable, connect, connect_blocking
-from esker.client.tls import (
+from esker.client.transport.tls import (
     CERTIFICATE_REJECTED,
     CLOSED,
 )

@@ -20,7 +20,8 @@ from esker.client import (
     Watch,
     connect,
 )
-from esker.protocol.messages import EmptyMessage, WatchRequest, WatchResponse
+from esker.protocol.codec.descriptors import protobuf_class
+from esker.protocol.messages import EmptyMessage, StatusResponse, WatchRequest, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
 from tests.unit.client.test_retry import NO_LEADER
 from tests.unit.waiting import until
@@ -35,6 +36,10 @@ def created(revision: int) -> WatchResponse:
 def event(*revisions: int) -> WatchResponse:
     events = [Event(EventType.PUT, KeyValue(b"a", mod_revision=each)) for each in revisions]
     return WatchResponse(99, events=events)
+
+
+def status_of(version: str) -> bytes:
+    return protobuf_class(StatusResponse)(version=version.encode()).SerializeToString()
 
 
 def canceled(reason: str) -> WatchResponse:
@@ -106,8 +111,8 @@ async def test_streams_that_keep_breaking_are_reopened_with_pauses(
             taken_pauses.append(number)
             yield 0
 
-    monkeypatch.setattr("esker.client.retry.pauses", pauses)
-    monkeypatch.setattr("esker.client.watch._STABLE_SECONDS", 60)
+    monkeypatch.setattr("esker.client.transport.retry.pauses", pauses)
+    monkeypatch.setattr("esker.client.keys.watch._STABLE_SECONDS", 60)
     server.scripts = [*[[created(4), Abort(13, "reset")]] * 3, [created(4), event(5), HANG]]
     async with connect(server.endpoint) as kv:
         assert await taken(kv.watch("a"), 1) == [5]
@@ -150,3 +155,23 @@ async def test_a_watch_logs_in_again_each_time_it_has_to(server: StubServer) -> 
     async with connect(server.endpoint, user="root", password="secret") as kv:
         assert await taken(kv.watch("a"), 2) == [5, 6]
     assert server.token == "third"
+
+
+@pytest.mark.parametrize(
+    ("status", "is_exact"),
+    [
+        (status_of("3.7.5"), True),
+        (status_of("3.5.9"), False),
+        (Abort(7, "etcdserver: permission denied"), True),
+    ],
+)
+async def test_progress_counts_only_if_the_member_sends_it_after_all_events(
+    kv: Client, server: StubServer, status: object, is_exact: bool
+) -> None:
+    confirmed = WatchResponse(4, 1 << 48, created=True)
+    server.scripts = [[confirmed, READ, WatchResponse(30, -1), HANG], [status]]
+    async with kv.watch("a") as watch:
+        assert await watch.catch_up(30) == is_exact
+        watch.request_progress()
+        assert (await anext(watch.responses())).revision == 30
+        assert watch.revision == (30 if is_exact else 4)

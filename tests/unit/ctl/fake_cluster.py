@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from esker.client import Client, rpcs
-from esker.client.codec import decode
+from esker.client.transport.codec import decode
 from esker.node.codec.json_codec import JsonCodec
 from esker.protocol import messages
 from esker.protocol.codec.descriptors import protobuf_class

@@ -38,7 +38,7 @@ from esker.client import (
     Unimplemented,
     UnsupportedForLearner,
 )
-from esker.client.codec import decode
+from esker.client.transport.codec import decode
 from esker.protocol.messages import ResponseHeader
 from tests.unit.ctl.test_backup import Backup, flip_a_bit
 

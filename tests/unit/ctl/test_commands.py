@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from esker.client.errors import error_of
+from esker.client.transport.statuses import error_of
 from esker.ctl.cli import run
 from esker.ctl.commands.quota import parse_size
 from tests.unit.ctl.fake_cluster import respond_with

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID as Eku
 
 from esker.client import Settings
-from esker.client.tls import make_context
+from esker.client.transport.tls import make_context
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls import Tls, client_listener, peer_dialer, peer_listener
 from esker.node.net.tls_listener import listen_tls

@@ -1,0 +1,9 @@
+"""The blocking client: the asyncio one, on an event loop in a background thread.
+
+Leases are therefore renewed, and pings answered, whatever the calling thread is doing. Nothing here
+knows about the protocol; each method only carries a call over to that loop.
+
+client           `BlockingClient`
+recipes, keys    the twins of the objects that it returns
+twins            turns an asyncio method into a blocking one
+"""

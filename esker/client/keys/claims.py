@@ -1,0 +1,181 @@
+"""A key on a lease of its own that stands for a right, such as a lock or a job."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractContextManager, aclosing, asynccontextmanager, suppress
+from typing import NamedTuple
+
+from esker.client import errors, op
+from esker.client.keys import fence, receipts
+from esker.client.keys.leases import Leases
+from esker.client.keys.sessions import Lease, Session
+from esker.client.keys.watch import Watch
+from esker.client.op import Condition, Data, Operation, TxnResult
+from esker.client.transport.channel import Channel
+from esker.protocol import rpcs
+from esker.protocol.messages import (
+    Compare,
+    FilterType,
+    RangeRequest,
+    TxnRequest,
+    WatchCreateRequest,
+)
+
+_WITHDRAW_SECONDS = 0.5
+"""How long leaving waits for the deletion of a claim that has fenced nothing, so that a waiter
+which gives up during an outage does not overrun its deadline.
+"""
+_UNWATCHED_SECONDS = 0.05
+"""A claim that is released sooner needs no watch. Its writes are fenced anyway."""
+
+
+class Claim:
+    """A key that exists for the duration of a block, from `claim`.
+
+    Attributes:
+        key: The key.
+        revision: The revision that created it. Every later claim has a higher one.
+        reads: The responses to the `reads` of `claim`, with their `revision`.
+    """
+
+    def __init__(self, session: Session, key: bytes, revision: int, reads: TxnResult) -> None:
+        self.key, self.revision, self.reads = key, revision, reads
+        self._session, self._channel = session, session.channel
+        self._needs_watch = True
+        session.clearing = op.txn(when=[self.held], then=[op.delete(key)])
+
+    @property
+    def lease(self) -> Lease:
+        """Its lease. Keys that are attached to it are deleted when the block ends."""
+        self._session.is_reusable = False
+        return Lease(self._session)
+
+    @property
+    def held(self) -> Condition:
+        """The condition that the claim still exists."""
+        return op.create_revision(self.key) == self.revision
+
+    def check(self) -> None:
+        """Raise LockLost if the claim is no longer safe to rely on; see `Lease.check`."""
+        self._session.check()
+
+    def check_if_known(self) -> None:
+        """Like `check`, but pass in a forked child, whose writes only the cluster can check."""
+        if not self._session.home.is_inherited:
+            self._session.check()
+
+    async def wait(self) -> None:
+        """Wait until the claim is lost. Use it in a block that has nothing else to do."""
+        await self._session.wait()
+
+    def lose(self, reason: str) -> errors.LeaseLost:
+        """Give the claim up, and cancel its block. Return the exception that the block gets."""
+        self._session.lose(reason)
+        return self._session.error()
+
+    def fence(self, name: Data | None = None) -> AbstractContextManager[None]:
+        """Apply the writes of a `with` block only while the claim exists.
+
+        From now on, the deletion of the key also cancels the claim's block. The fence replaces an
+        outer one of the same `name`, which lets a task take a lock again that it has lost.
+        """
+        self._session.exit_seconds = None
+        self._session.home.call_soon(self._watch_key)
+        return fence.fenced(self._channel.pool, op.to_bytes(name or self.key), self)
+
+    async def release(self, *operations: Operation) -> None:
+        """Delete the key and execute `operations`, in one fenced transaction, exactly once."""
+        self._needs_watch = False
+        self._session.stop_monitor(self._until_deleted)
+        claims = list(dict.fromkeys([self, *fence.claims_of(self._channel.pool)]))
+        channel = self._channel.with_options(retry_timeout=None)  # The lease bounds the retries.
+        request = op.txn(then=[op.delete(self.key), *operations])
+        await receipts.commit(self._session.leases, channel, claims, request)
+        self._session.clearing = None
+
+    def _watch_key(self) -> None:
+        if self._needs_watch:
+            self._needs_watch = False
+            self._session.monitor(self._until_deleted, after=_UNWATCHED_SECONDS)
+
+    async def _until_deleted(self) -> str:
+        channel = self._channel.hurried(None).with_options(retry_timeout=None)
+        check = op.txn(when=[self.held], then=[RangeRequest(self.key, count_only=True)])
+        while (now := await channel.call(rpcs.TXN, check)).succeeded:
+            request = WatchCreateRequest(
+                self.key, b"", now.revision + 1, filters=[FilterType.NOPUT]
+            )
+            with suppress(errors.Compacted):
+                async with aclosing(Watch(channel, request)) as deletions:
+                    await anext(deletions)
+                break
+        return f"the key {self.key!r} was deleted"
+
+
+class Terms(NamedTuple):
+    """The arguments of `KeyClient.claim`."""
+
+    key: bytes
+    value: bytes
+    ttl: int
+    unique: bool
+    when: Sequence[Compare]
+    then: Sequence[Operation]
+    reads: Sequence[RangeRequest]
+    lost: type[errors.LockLost]
+
+
+@asynccontextmanager
+async def hold_claim(leases: Leases, channel: Channel, terms: Terms) -> AsyncIterator[Claim]:
+    while True:
+        spare = leases.take_spare(channel, terms.ttl)
+        grant = spare or await leases.grant(channel, terms.ttl)
+        session = Session(leases, channel, grant, terms.lost)
+        session.is_reusable, session.exit_seconds = True, _WITHDRAW_SECONDS
+        async with session.block():
+            try:
+                claim = await _create(session, terms)
+            except errors.LeaseNotFound:
+                if spare is None:
+                    raise
+                session.is_reusable = False
+                leases.drop_spares()
+                continue
+            if claim is not None:
+                yield claim
+                return
+        raise errors.LockBusy(f"the key {terms.key!r} exists, or a condition does not hold")
+
+
+async def _create(session: Session, terms: Terms) -> Claim | None:
+    """Write the key, unless it exists. So a repeated attempt has no effect."""
+    lease = session.grant
+    key = b"%b%x" % (terms.key, lease.id) if terms.unique else terms.key
+    request = op.txn(
+        when=[op.missing(key), *terms.when],
+        then=[op.put(key, terms.value, lease=lease), *terms.then, *terms.reads],
+        otherwise=[op.get(key), *terms.reads],
+    )
+    result = await _send(session, request)
+    if result:
+        revision, skipped = result.revision, 1 + len(terms.then)
+    elif (found := result.found(0)) and found[0].lease == lease.id:  # An earlier attempt wrote it.
+        revision, skipped = found[0].create_revision, 1
+    else:
+        return None
+    reads = TxnResult(result.revision, True, result.responses[skipped:])
+    return Claim(session, key, revision, reads)
+
+
+async def _send(session: Session, request: TxnRequest) -> TxnResult:
+    channel = session.channel.with_options(retry_timeout=session.grant.ttl)
+    try:
+        return TxnResult.of(await channel.call(rpcs.TXN, request))
+    except errors.OutcomeUnknown:
+        # That attempt may still arrive after the block, and only a revocation would stop it.
+        session.is_reusable = False
+    try:
+        return TxnResult.of(await channel.call(rpcs.TXN, request, idempotent=True))
+    except errors.OutcomeUnknown as error:  # If the key was written, it is deleted with the lease.
+        raise errors.Unavailable(f"no claim was made: {error.__cause__}") from error.__cause__

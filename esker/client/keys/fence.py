@@ -1,0 +1,161 @@
+"""Makes each write in a block conditional on that block's claim, in the same transaction.
+
+    put(k, v)    becomes    txn(when=[claim.held], then=[put(k, v)], otherwise=[get(claim.key)])
+
+A context variable says which blocks the caller is in. The tasks that a block starts inherit it, and
+other tasks and threads that share the client do not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from mmap import PAGESIZE, mmap
+from os import getpid
+from types import MappingProxyType
+from typing import Any, NamedTuple, Protocol
+
+from msgspec.structs import replace
+
+from esker.client import op
+from esker.client.errors import LeaseLost
+from esker.client.runtime.forks import PerProcess
+from esker.client.transport.channel import Channel
+from esker.client.transport.pool import Pool
+from esker.protocol import rpcs
+from esker.protocol.messages import RangeRequest, TxnRequest, TxnResponse
+
+WRITES = (rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN)
+"""The RPCs that can be fenced."""
+
+
+class Held(Protocol):
+    """A `Claim`."""
+
+    key: bytes
+    revision: int
+
+    @property
+    def held(self) -> op.Condition: ...
+
+    def check_if_known(self) -> None: ...
+
+    def lose(self, reason: str) -> LeaseLost: ...
+
+
+class _SharedFlags:
+    """Hands out bytes of memory that the children of later forks share with this process."""
+
+    def __init__(self) -> None:
+        self._unused: Iterator[memoryview] = iter(())
+
+    def take(self) -> memoryview:
+        while (flag := next(self._unused, None)) is None:
+            page = memoryview(mmap(-1, PAGESIZE))
+            self._unused = map(
+                page.__getitem__, map(slice, range(PAGESIZE), range(1, PAGESIZE + 1))
+            )
+        return flag
+
+
+class _Block(NamedTuple):
+    """The one byte of `is_released` says whether the block has ended normally."""
+
+    claim: Held
+    is_released: memoryview
+
+
+Blocks = Mapping[tuple[Pool, bytes], _Block]
+"""By client and name."""
+
+_blocks: ContextVar[Blocks] = ContextVar("esker.fences", default=MappingProxyType({}))
+current = _blocks.get
+_flags = PerProcess(_SharedFlags)
+
+
+@contextmanager
+def fenced(pool: Pool, name: bytes, claim: Held) -> Iterator[None]:
+    """Fence the writes of this context through `pool`. This hides an outer block of `name`.
+
+    Tasks and processes that outlive the block are free only if it ends normally. Otherwise they may
+    be the rest of its work, as after an error in `asyncio.gather`.
+    """
+    block, pid, is_normal = _Block(claim, _flags.get().take()), getpid(), False
+    outer = {key: each for key, each in current().items() if not each.is_released[0]}
+    try:
+        _blocks.set({**outer, (pool, name): block})
+        yield
+        claim.check_if_known()
+        is_normal = True
+    except GeneratorExit:  # The block is in a generator that was closed early.
+        is_normal = True
+        raise
+    finally:
+        if pid == getpid():
+            block.is_released[0] = is_normal
+        # Blocks need not end in reverse order, or in the context in which they began.
+        blocks = {key: each for key, each in current().items() if each is not block}
+        if hidden := outer.get((pool, name)):
+            blocks.setdefault((pool, name), hidden)
+        _blocks.set(blocks)
+
+
+@contextmanager
+def joined(blocks: Blocks) -> Iterator[None]:
+    """Also enter the blocks that another context is in. The blocking client's threads do this."""
+    with ExitStack() as stack:
+        for (pool, name), block in blocks.items():
+            if current().get((pool, name)) is not block:
+                stack.enter_context(fenced(pool, name, block.claim))
+        yield
+
+
+def claims_of(pool: Pool) -> list[Held]:
+    """Return the claims that this context's writes through `pool` depend on."""
+    return [
+        block.claim
+        for (owner, _), block in current().items()
+        if owner is pool and not block.is_released[0]
+    ]
+
+
+async def call(
+    channel: Channel, claims: Sequence[Held], request: op.Operation, *, idempotent: bool = False
+) -> Any:
+    """Execute `request` only if all `claims` are held, and return its response."""
+    # A transaction is extended if it can be, because nesting counts against --max-txn-ops.
+    body = request if isinstance(request, TxnRequest) else op.txn(then=[request])
+    if not claims:
+        assert body is request, request
+        return await channel.call(rpcs.TXN, body, idempotent=idempotent)
+    if body.failure:
+        body = op.txn(then=[body])
+    reads = (RangeRequest(claim.key, keys_only=True) for claim in claims)
+    fence = op.txn(when=[*(claim.held for claim in claims), *body.compare], otherwise=reads)
+    response = await channel.call(
+        rpcs.TXN,
+        replace(fence, success=body.success),
+        idempotent=idempotent,
+        precondition=_AllHeld(claims),
+    )
+    if not response.succeeded:
+        return replace(response, responses=[])  # It was the caller's own condition.
+    if body is request:
+        return response
+    return replace(response.responses[0], revision=response.revision, header=response.header)
+
+
+class _AllHeld(NamedTuple):
+    claims: Sequence[Held]
+
+    def before_attempt(self) -> None:
+        for claim in self.claims:
+            claim.check_if_known()
+
+    def after_response(self, response: TxnResponse) -> None:
+        if not response.succeeded:
+            result = op.TxnResult.of(response)
+            for position, claim in enumerate(self.claims):
+                if [pair.create_revision for pair in result.found(position)] != [claim.revision]:
+                    raise claim.lose(f"the key {claim.key!r} was deleted")

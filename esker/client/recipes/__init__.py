@@ -1,0 +1,11 @@
+"""Locks, queues and the like. They use only the public methods of `KeyClient`, as a user could.
+
+locks, contenders      locks, semaphores and elections; the keys of those who want one
+leading, ticks         campaigning in the background; a holder's schedule
+updates                read-modify-write
+queues, backlog        job queues; their keys, and finding an unclaimed job
+batches                lets concurrent updates, or puts to a queue, share a transaction
+mirrors                a local copy of some keys
+mirror_follower        keeps it current, and confirms that it is
+mirror_content         its values, and snapshots of them
+"""

@@ -1,0 +1,25 @@
+"""The client's clock and randomness. Its sockets and timers come from the running event loop.
+
+The simulation replaces both attributes, so use them as `seams.clock`, and do not import them.
+"""
+
+from __future__ import annotations
+
+import time
+from random import Random, SystemRandom
+from typing import Protocol
+
+
+class Clock(Protocol):
+    def monotonic(self) -> float: ...
+
+    def time(self) -> float: ...
+
+    def time_ns(self) -> int: ...
+
+
+clock: Clock = time
+"""Deadlines do not use the loop's time, because uvloop's stands still during synchronous work."""
+
+random: Random = SystemRandom()
+"""It has no state, so forked workers never draw the same numbers."""
