@@ -62,15 +62,8 @@ from esker.client import (
     rpcs,
 )
 from esker.client.runtime.backoff import pauses
+from esker.protocol import messages as m
 from esker.protocol.codec.protobuf import writer
-from esker.protocol.messages import (
-    LeaseTimeToLiveRequest,
-    RangeRequest,
-    ResponseHeader,
-    WatchCreateRequest,
-    WatchRequest,
-    WatchResponse,
-)
 
 log = logging.getLogger(__name__)
 
@@ -89,7 +82,7 @@ PARALLEL_LOOKUPS = 32
 LEASED_KEYS_MAX = 100_000
 """How many keys' leases are cached, so that rewriting such a key needs no lookup."""
 
-_Stream = BlockingCall[WatchRequest, WatchResponse]
+_Stream = BlockingCall[m.WatchRequest, m.WatchResponse]
 _encode_pair = writer(KeyValue)
 
 
@@ -203,9 +196,9 @@ class Shipper:
         if chain.pending.anchor and is_outage:
             self._check_after_outage(chain, member)
         self._status.unreadable_since = None
-        create = WatchCreateRequest(*op.key_range("", prefix=True), chain.pending.last)
+        create = m.WatchCreateRequest(*op.key_range("", prefix=True), chain.pending.last)
         try:
-            with member.open(rpcs.WATCH, WatchRequest(create)) as stream:
+            with member.open(rpcs.WATCH, m.WatchRequest(create)) as stream:
                 log.info(
                     "watching %s from revision %d, for %s",
                     endpoint,
@@ -261,7 +254,7 @@ class Shipper:
         chain: _Chain,
         watch: _Watch,
         source: Source,
-        header: ResponseHeader,
+        header: m.ResponseHeader,
     ) -> NoReturn:
         auth, deadline = AuthReader(member), time.monotonic()
         quotas = _quotas(member)
@@ -383,10 +376,10 @@ class Shipper:
             lost_lookups=last.more_ttls,
         )
 
-    def _probe(self, member: BlockingClient) -> ResponseHeader:
+    def _probe(self, member: BlockingClient) -> m.ResponseHeader:
         """Return the header of a linearizable read, and update `_compacted`."""
         while True:
-            request = RangeRequest(b"\0", count_only=True, revision=self._compacted or 1)
+            request = m.RangeRequest(b"\0", count_only=True, revision=self._compacted or 1)
             try:
                 return member.call(rpcs.RANGE, request).header
             except Compacted:
@@ -477,7 +470,7 @@ def _look_up_leases(member: BlockingClient, chain: _Chain) -> None:
         chain.lookups, chain.lost_lookups = OrderedDict.fromkeys(wanted), False
 
     def granted_ttl(lease: int) -> int:
-        return member.call(rpcs.LEASE_TIME_TO_LIVE, LeaseTimeToLiveRequest(lease)).grantedTTL
+        return member.call(rpcs.LEASE_TIME_TO_LIVE, m.LeaseTimeToLiveRequest(lease)).grantedTTL
 
     deadline = time.monotonic() + LOOKUP_SECONDS
     with ThreadPoolExecutor(PARALLEL_LOOKUPS) as pool:
@@ -488,7 +481,7 @@ def _look_up_leases(member: BlockingClient, chain: _Chain) -> None:
                 del chain.lookups[lease]
 
 
-def _check_header(chain: _Chain, header: ResponseHeader) -> None:
+def _check_header(chain: _Chain, header: m.ResponseHeader) -> None:
     """Raise WentBackwards unless a linearizable read's header fits the generation.
 
     etcd keeps its cluster ID when it is restored with the same members and token.
@@ -506,7 +499,7 @@ def _check_header(chain: _Chain, header: ResponseHeader) -> None:
 
 def _compact_revision(member: BlockingClient) -> int:
     """Return a compacted member's compaction revision, which only a canceled watch tells."""
-    request = WatchRequest(WatchCreateRequest(b"\0", start_revision=1))
+    request = m.WatchRequest(m.WatchCreateRequest(b"\0", start_revision=1))
     try:
         with member.open(rpcs.WATCH, request) as stream:
             for _ in _responses(stream, time.monotonic() + (member.settings.timeout or 5)):
@@ -516,7 +509,7 @@ def _compact_revision(member: BlockingClient) -> int:
     raise Error(f"{member.endpoints[0]} did not report its compaction revision")
 
 
-def _responses(stream: _Stream, deadline: float) -> Iterator[WatchResponse]:
+def _responses(stream: _Stream, deadline: float) -> Iterator[m.WatchResponse]:
     while (left := deadline - time.monotonic()) > 0:
         try:
             response = stream.receive(left)
@@ -549,7 +542,7 @@ class _Watch:
                 if size > FILE_BYTES or self._pending.last >= revision:
                     return
 
-    def _add(self, response: WatchResponse) -> int:
+    def _add(self, response: m.WatchResponse) -> int:
         pending, size = self._pending, 0
         for revision, events in groupby(response.events, lambda event: event.kv.mod_revision):
             changes = [_change(revision, event) for event in events]

@@ -17,16 +17,10 @@ from esker.client import (
     op,
     rpcs,
 )
-from esker.protocol.messages import (
-    DeleteRangeRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    PutRequest,
-    RangeRequest,
-)
+from esker.protocol import messages as m
 from esker.snapshots.reporter import SILENT, Reporter
 
-Write = PutRequest | DeleteRangeRequest
+Write = m.PutRequest | m.DeleteRangeRequest
 
 WITNESSES_MAX = 1000
 _SEED_SECONDS = 60
@@ -111,7 +105,7 @@ class Mirror:
             self._target.txn(then=part)
         while self._seeds:
             with suppress(LeaseNotFound):
-                revoke = LeaseRevokeRequest(self._seeds.pop())
+                revoke = m.LeaseRevokeRequest(self._seeds.pop())
                 self._target.call(rpcs.LEASE_REVOKE, revoke, idempotent=True)
         self.copied += len(part)
 
@@ -132,14 +126,14 @@ class Mirror:
         try:
             if response := self._target.txn(when=guard, then=part):
                 for each in part:
-                    if isinstance(each, DeleteRangeRequest):
+                    if isinstance(each, m.DeleteRangeRequest):
                         self._witnesses.pop(each.key, None)
                     elif each.key in self._witnesses or len(self._witnesses) < WITNESSES_MAX:
                         self._witnesses[each.key] = response.revision
                 return True
         except OutcomeUnknown as error:
             self._target.settings.on_retry(error)
-            touch = PutRequest(witness, ignore_value=True, ignore_lease=True)
+            touch = m.PutRequest(witness, ignore_value=True, ignore_lease=True)
             self._target.txn(when=guard, then=[touch], idempotent=True)
         del self._witnesses[witness]
         return False
@@ -149,15 +143,15 @@ class Mirror:
 
         If none exists, they are created with a lease, whose revocation stops a late attempt.
         """
-        reads = [RangeRequest(each.key, keys_only=True) for each in part]
-        puts = [each for each in part if isinstance(each, PutRequest)]
+        reads = [m.RangeRequest(each.key, keys_only=True) for each in part]
+        puts = [each for each in part if isinstance(each, m.PutRequest)]
         while True:
             result = self._target.txn(then=reads)
             for position in range(len(result.responses)):
                 self._witnesses |= {pair.key: pair.mod_revision for pair in result.found(position)}
             if self._witnesses or not puts:
                 return bool(self._witnesses)
-            grant = LeaseGrantRequest(_SEED_SECONDS)
+            grant = m.LeaseGrantRequest(_SEED_SECONDS)
             self._seeds.append(self._target.call(rpcs.LEASE_GRANT, grant, idempotent=True).ID)
             leased = [op.put(each.key, each.value, lease=self._seeds[-1]) for each in puts]
             with suppress(LeaseNotFound):

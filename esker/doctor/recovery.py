@@ -19,14 +19,7 @@ from typing import NamedTuple
 
 from esker.client import BlockingClient, Compacted, Error, OutcomeUnknown, Unavailable, rpcs
 from esker.doctor.locate import locate
-from esker.protocol.messages import (
-    AlarmAction,
-    AlarmRequest,
-    AlarmType,
-    CompactionRequest,
-    MemberRequest,
-    StatusResponse,
-)
+from esker.protocol import messages as m
 from esker.snapshots.reporter import Reporter
 
 LAG_MAX = 1000
@@ -95,7 +88,7 @@ class Recovery:
     def defragment(self, state: MemberState) -> MemberState:
         """Defragment one member, and return its status afterwards."""
         if self._relayed:
-            self._untimed.call(rpcs.MEMBER_DEFRAGMENT, MemberRequest(state.id))
+            self._untimed.call(rpcs.MEMBER_DEFRAGMENT, m.MemberRequest(state.id))
         else:
             self._untimed.at(state.endpoint).call(rpcs.DEFRAGMENT)
         return next((each for each in self._healthy_states() if each.id == state.id), state)
@@ -105,7 +98,7 @@ class Recovery:
         for member in self._members:
             with suppress(Unavailable, OutcomeUnknown):
                 # The response's header is that of the member that relays it.
-                status = client.call(rpcs.MEMBER_STATUS, MemberRequest(member.ID))
+                status = client.call(rpcs.MEMBER_STATUS, m.MemberRequest(member.ID))
                 yield _state(member.ID, member.name, status)
 
     def _states(self) -> list[MemberState]:
@@ -139,7 +132,7 @@ class Recovery:
         """
         if revision:
             with suppress(Compacted):  # An earlier run or auto-compaction got there first.
-                self._untimed.call(rpcs.COMPACT, CompactionRequest(revision, True))
+                self._untimed.call(rpcs.COMPACT, m.CompactionRequest(revision, True))
         sizes: dict[int, int] = {}
         while True:
             before, sizes = sizes, {state.id: state.in_use for state in self._healthy_states()}
@@ -150,17 +143,17 @@ class Recovery:
     def reopen(self, reporter: Reporter) -> None:
         """Disarm NOSPACE alarms, and write the test key. A CORRUPT alarm needs a repair instead."""
         for alarm in self._untimed.call(rpcs.ALARM).alarms:
-            if alarm.alarm == AlarmType.NOSPACE:
-                request = AlarmRequest(AlarmAction.DEACTIVATE, alarm.memberID, alarm.alarm)
+            if alarm.alarm == m.AlarmType.NOSPACE:
+                request = m.AlarmRequest(m.AlarmAction.DEACTIVATE, alarm.memberID, alarm.alarm)
                 self._untimed.call(rpcs.ALARM, request)
             else:
-                name = AlarmType(alarm.alarm).name
+                name = m.AlarmType(alarm.alarm).name
                 reporter.note(f"The {name} alarm on member {alarm.memberID:x} stays active.")
         self._untimed.put(PROBE_KEY, "writable")
         self._untimed.delete(PROBE_KEY)
 
 
-def _state(member: int, endpoint: str, status: StatusResponse) -> MemberState:
+def _state(member: int, endpoint: str, status: m.StatusResponse) -> MemberState:
     return MemberState(
         member,
         endpoint,

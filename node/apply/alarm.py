@@ -19,26 +19,17 @@ from esker.mvcc.backend import Backend
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.apply.requests import Request
 from esker.node.apply.schema import ALARM, END, FIRST, alarm_key, alarm_of
+from esker.protocol import messages as m
 from esker.protocol.errors import Corrupt, NoSpace
-from esker.protocol.messages import (
-    AlarmMember,
-    AlarmType,
-    CompactionRequest,
-    DeleteRangeRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    PutRequest,
-    TxnRequest,
-)
 
 _BY_OPERATOR = b"operator"
 _REJECTED_WHEN_CORRUPT = (
-    PutRequest,
-    DeleteRangeRequest,
-    TxnRequest,
-    CompactionRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
+    m.PutRequest,
+    m.DeleteRangeRequest,
+    m.TxnRequest,
+    m.CompactionRequest,
+    m.LeaseGrantRequest,
+    m.LeaseRevokeRequest,
     LeaseExpireRequest,
 )
 
@@ -52,42 +43,44 @@ class Alarms:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._raised: dict[AlarmMember, bytes] = {}
+        self._raised: dict[m.AlarmMember, bytes] = {}
         self.nospace = False
         self.corrupt = False
 
     def restore(self) -> None:
         """Load the rows. Alarms survive restarts and quota changes."""
         rows = self._backend.range(ALARM, FIRST, END, 0)
-        self._raised = {AlarmMember(*alarm_of(key)): origin for key, origin in rows}
+        self._raised = {m.AlarmMember(*alarm_of(key)): origin for key, origin in rows}
         self._refresh()
 
-    def get(self, alarm: int = AlarmType.NONE) -> list[AlarmMember]:
+    def get(self, alarm: int = m.AlarmType.NONE) -> list[m.AlarmMember]:
         """The active alarms of one type, or of all types for NONE, sorted by member and type."""
         raised = sorted(self._raised)
-        return [each for each in raised if alarm in (AlarmType.NONE, each.alarm)]
+        return [each for each in raised if alarm in (m.AlarmType.NONE, each.alarm)]
 
     def raised(self, member: int, alarm: int) -> bool:
-        return AlarmMember(member, alarm) in self._raised
+        return m.AlarmMember(member, alarm) in self._raised
 
     def out_of_space(self) -> list[int]:
         """The members whose NOSPACE alarm was raised by their quota, not by an operator."""
-        return [each.memberID for each in self.get(AlarmType.NOSPACE) if not self._raised[each]]
+        return [each.memberID for each in self.get(m.AlarmType.NOSPACE) if not self._raised[each]]
 
-    def activate(self, member: int, alarm: int, *, by_operator: bool = False) -> list[AlarmMember]:
+    def activate(
+        self, member: int, alarm: int, *, by_operator: bool = False
+    ) -> list[m.AlarmMember]:
         """Raise an alarm and return it, even if it was already active. NONE is a no-op."""
-        if alarm == AlarmType.NONE:
+        if alarm == m.AlarmType.NONE:
             return []
-        each = AlarmMember(member, alarm)
+        each = m.AlarmMember(member, alarm)
         if each not in self._raised:
             self._raised[each] = origin = _BY_OPERATOR if by_operator else b""
             self._backend.put(ALARM, alarm_key(member, alarm), origin)
             self._refresh()
         return [each]
 
-    def deactivate(self, member: int, alarm: int) -> list[AlarmMember]:
+    def deactivate(self, member: int, alarm: int) -> list[m.AlarmMember]:
         """Clear an alarm, and return it if it was active."""
-        each = AlarmMember(member, alarm)
+        each = m.AlarmMember(member, alarm)
         if each not in self._raised:
             return []
         del self._raised[each]
@@ -104,23 +97,23 @@ class Alarms:
 
     def check_invariants(self) -> None:
         types = {each.alarm for each in self._raised}
-        assert self.nospace == (AlarmType.NOSPACE in types), (self.nospace, types)
-        assert self.corrupt == (AlarmType.CORRUPT in types), (self.corrupt, types)
+        assert self.nospace == (m.AlarmType.NOSPACE in types), (self.nospace, types)
+        assert self.corrupt == (m.AlarmType.CORRUPT in types), (self.corrupt, types)
 
     def _refresh(self) -> None:
         types = {each.alarm for each in self._raised}
-        self.nospace = AlarmType.NOSPACE in types
-        self.corrupt = AlarmType.CORRUPT in types
+        self.nospace = m.AlarmType.NOSPACE in types
+        self.corrupt = m.AlarmType.CORRUPT in types
 
 
 def grows(request: Request) -> bool:
     """Whether `request` is a put, a lease grant, or a transaction with a put."""
-    if isinstance(request, TxnRequest):
+    if isinstance(request, m.TxnRequest):
         return puts_something(request)
-    return isinstance(request, PutRequest | LeaseGrantRequest)
+    return isinstance(request, m.PutRequest | m.LeaseGrantRequest)
 
 
-def puts_something(request: TxnRequest) -> bool:
+def puts_something(request: m.TxnRequest) -> bool:
     """Whether any branch, at any depth, contains a put."""
     return any(
         op.request_put is not None

@@ -29,6 +29,7 @@ from esker.node.apply.lessor import Lessor
 from esker.node.apply.permissions import NO_PERMISSIONS, PermissionSet, permits
 from esker.node.apply.requests import Caller, Request
 from esker.node.apply.schema import AUTH, AUTH_ROLES, AUTH_STATE, AUTH_USERS, END, FIRST
+from esker.protocol import messages as m
 from esker.protocol.errors import (
     AuthFailed,
     AuthNotEnabled,
@@ -48,25 +49,11 @@ from esker.protocol.errors import (
     UserExists,
     UserNotFound,
 )
-from esker.protocol.messages import (
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleAddRequest,
-    AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest,
-    AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest,
-    Permission,
-    PermissionType,
-    RangeRequest,
-)
 
 ROOT = "root"
 """The user that must exist while authentication is enabled, and the role that permits everything.
 """
-EVERYTHING = Permission(PermissionType.READWRITE, b"", b"\0")
+EVERYTHING = m.Permission(m.PermissionType.READWRITE, b"", b"\0")
 """The permission shown for the root role, regardless of what was granted to it."""
 
 FIRST_REVISION = 1
@@ -112,7 +99,7 @@ class User(msgspec.Struct, omit_defaults=True, frozen=True):
 class AuthRole(msgspec.Struct, omit_defaults=True, frozen=True):
     """One role, with at most one permission per key range."""
 
-    permissions: tuple[Permission, ...] = ()
+    permissions: tuple[m.Permission, ...] = ()
 
 
 _ENCODE = msgspec.msgpack.Encoder().encode
@@ -132,20 +119,20 @@ class AuthStore:
         self._lessor = lessor
         self.token_observers: list[Callable[[str, bytes, int], None]] = []
         self.operations: Mapping[type[Any], Callable[[Any], None]] = {
-            AuthEnableRequest: self._enable,
-            AuthDisableRequest: self._disable,
+            m.AuthEnableRequest: self._enable,
+            m.AuthDisableRequest: self._disable,
             UserAddRequest: self._user_add,
-            AuthUserDeleteRequest: self._user_delete,
+            m.AuthUserDeleteRequest: self._user_delete,
             UserChangePasswordRequest: self._user_change_password,
-            AuthUserGrantRoleRequest: self._user_grant_role,
-            AuthUserRevokeRoleRequest: self._user_revoke_role,
-            AuthRoleAddRequest: self._role_add,
-            AuthRoleRevokePermissionRequest: self._role_revoke,
+            m.AuthUserGrantRoleRequest: self._user_grant_role,
+            m.AuthUserRevokeRoleRequest: self._user_revoke_role,
+            m.AuthRoleAddRequest: self._role_add,
+            m.AuthRoleRevokePermissionRequest: self._role_revoke,
         }
         """The handlers for auth requests. If one raises a RequestError, nothing has changed."""
         self.long_operations: Mapping[type[Any], Callable[[Any], Steps[None]]] = {
-            AuthRoleDeleteRequest: self._role_delete,
-            AuthRoleGrantPermissionRequest: self._role_grant,
+            m.AuthRoleDeleteRequest: self._role_delete,
+            m.AuthRoleGrantPermissionRequest: self._role_grant,
         }
         """The handlers that visit every user, and therefore run in steps."""
         self._set_state(AuthState(), {}, {})
@@ -163,7 +150,7 @@ class AuthStore:
 
     # -- Permissions
 
-    def check(self, caller: Caller, request: Request | RangeRequest) -> None:
+    def check(self, caller: Caller, request: Request | m.RangeRequest) -> None:
         """Raise UserEmpty, AuthOldRevision or PermissionDenied unless `caller` may make `request`.
 
         Everything is allowed while authentication is disabled. Reads bypass the log, so the member
@@ -180,7 +167,7 @@ class AuthStore:
         if not self.allows(caller.user, request):
             raise PermissionDenied
 
-    def allows(self, user: str, request: Request | RangeRequest) -> bool:
+    def allows(self, user: str, request: Request | m.RangeRequest) -> bool:
         """Whether `user` has the permissions for `request`. The empty name is a member itself."""
         if not self.enabled or not user:
             return True
@@ -226,7 +213,7 @@ class AuthStore:
         """The user's roles, sorted; `root` need not be a defined role. Raises UserNotFound."""
         return list(self._user(user).roles)
 
-    def permissions_of(self, role: str) -> list[Permission]:
+    def permissions_of(self, role: str) -> list[m.Permission]:
         """A role's permissions, sorted by key. Raises RoleNotFound."""
         permissions = self._role(role).permissions
         return [EVERYTHING] if role == ROOT else list(permissions)
@@ -253,7 +240,7 @@ class AuthStore:
         for observer in self.token_observers:
             observer(request.name, request.digest, index)
 
-    def _enable(self, request: AuthEnableRequest) -> None:
+    def _enable(self, request: m.AuthEnableRequest) -> None:
         """Enable authentication. Idempotent."""
         if self.enabled:
             return
@@ -264,7 +251,7 @@ class AuthStore:
             raise RootRoleMissing
         self._put_state(replace(self._state, enabled=True))
 
-    def _disable(self, request: AuthDisableRequest) -> None:
+    def _disable(self, request: m.AuthDisableRequest) -> None:
         if self.enabled:
             revision = self.revision + 1
             self._put_state(AuthState(enabled=False, revision=revision, logins_from=revision))
@@ -277,7 +264,7 @@ class AuthStore:
         self._changed()
         self._put_user(request.name, User(request.hashed_password, (), self.revision))
 
-    def _user_delete(self, request: AuthUserDeleteRequest) -> None:
+    def _user_delete(self, request: m.AuthUserDeleteRequest) -> None:
         if self.enabled and request.name == ROOT:
             raise InvalidAuthManagement
         self._user(request.name)
@@ -294,7 +281,7 @@ class AuthStore:
             request.name, replace(user, hashed_password=hashed, logins_from=self.revision)
         )
 
-    def _user_grant_role(self, request: AuthUserGrantRoleRequest) -> None:
+    def _user_grant_role(self, request: m.AuthUserGrantRoleRequest) -> None:
         """Grant a role to a user. Idempotent. The root role need not be defined."""
         user = self._user(request.user)
         if request.role != ROOT:
@@ -305,7 +292,7 @@ class AuthStore:
             self._changed()
             self._put_user(request.user, replace(user, roles=roles))
 
-    def _user_revoke_role(self, request: AuthUserRevokeRoleRequest) -> None:
+    def _user_revoke_role(self, request: m.AuthUserRevokeRoleRequest) -> None:
         if self.enabled and request.name == ROOT and request.role == ROOT:
             raise InvalidAuthManagement
         user = self._user(request.name)
@@ -314,7 +301,7 @@ class AuthStore:
         self._changed()
         self._put_user(request.name, _without(user, request.role))
 
-    def _role_add(self, request: AuthRoleAddRequest) -> None:
+    def _role_add(self, request: m.AuthRoleAddRequest) -> None:
         if not request.name:
             raise RoleEmpty
         if request.name in self._roles:
@@ -322,7 +309,7 @@ class AuthStore:
         self._changed()
         self._put_role(request.name, AuthRole())
 
-    def _role_delete(self, request: AuthRoleDeleteRequest) -> Steps[None]:
+    def _role_delete(self, request: m.AuthRoleDeleteRequest) -> Steps[None]:
         """Delete a role and remove it from its users, in steps. The in-memory state changes only in
         the last step, because other requests read it in between.
         """
@@ -341,7 +328,7 @@ class AuthStore:
         del self._roles[request.role]
         self._backend.delete(AUTH_ROLES, request.role.encode())
 
-    def _role_grant(self, request: AuthRoleGrantPermissionRequest) -> Steps[None]:
+    def _role_grant(self, request: m.AuthRoleGrantPermissionRequest) -> Steps[None]:
         """Grant a permission to a role, replacing any for exactly the same range. The steps only
         check the role's users; nothing changes until the last one.
         """
@@ -352,7 +339,7 @@ class AuthStore:
             raise InvalidAuthManagement
         # The type may be an enum on the proposing member and an int on the others, but all must
         # write the same row.
-        granted = Permission(int(granted.permType), granted.key, granted.range_end)
+        granted = m.Permission(int(granted.permType), granted.key, granted.range_end)
         permissions = list(self._role(request.name).permissions)
         at = _position(permissions, granted.key, granted.range_end)
         if at is None:
@@ -364,7 +351,7 @@ class AuthStore:
         self._changed()
         self._put_role(request.name, AuthRole(tuple(permissions)))
 
-    def _role_revoke(self, request: AuthRoleRevokePermissionRequest) -> None:
+    def _role_revoke(self, request: m.AuthRoleRevokePermissionRequest) -> None:
         permissions = list(self._role(request.role).permissions)
         at = _position(permissions, request.key, request.range_end)
         if at is None:
@@ -463,7 +450,7 @@ def _without(user: User, role: str) -> User:
     return replace(user, roles=tuple([each for each in user.roles if each != role]))
 
 
-def _position(permissions: list[Permission], key: bytes, range_end: bytes) -> int | None:
+def _position(permissions: list[m.Permission], key: bytes, range_end: bytes) -> int | None:
     """The position of the permission for exactly this range in the sorted list, or None."""
     first = bisect_left(permissions, key, key=lambda each: each.key)
     last = bisect_right(permissions, key, first, key=lambda each: each.key)

@@ -26,36 +26,10 @@ from esker.node.api.log_messages import (
 from esker.node.apply.key_ranges import NO_END, KeyRanges, end_of
 from esker.node.apply.lessor import NO_LEASE, Lessor
 from esker.node.apply.requests import Request
-from esker.protocol.messages import (
-    AlarmAction,
-    AlarmRequest,
-    AuthDisableRequest,
-    AuthEnableRequest,
-    AuthRoleAddRequest,
-    AuthRoleDeleteRequest,
-    AuthRoleGrantPermissionRequest,
-    AuthRoleRevokePermissionRequest,
-    AuthUserDeleteRequest,
-    AuthUserGrantRoleRequest,
-    AuthUserRevokeRoleRequest,
-    CompactionRequest,
-    Compare,
-    DeleteRangeRequest,
-    DowngradeRequest,
-    LeaseGrantRequest,
-    LeaseRevokeRequest,
-    MemberUpdateRequest,
-    Permission,
-    PermissionType,
-    PutRequest,
-    QuotaRequest,
-    RangeRequest,
-    RequestOp,
-    TxnRequest,
-)
+from esker.protocol import messages as m
 from esker.protocol.quota_messages import PrefixQuotaRequest
 
-_READ, _WRITE = PermissionType.READ, PermissionType.WRITE
+_READ, _WRITE = m.PermissionType.READ, m.PermissionType.WRITE
 
 
 class PermissionSet:
@@ -69,7 +43,7 @@ class PermissionSet:
 
     __slots__ = ("_changes", "_lease_cache", "_lessor", "read", "root", "write")
 
-    def __init__(self, permissions: Iterable[Permission] = (), *, root: bool = False) -> None:
+    def __init__(self, permissions: Iterable[m.Permission] = (), *, root: bool = False) -> None:
         self.root = root
         self._lease_cache: dict[int, bool] = {}
         self._lessor: Lessor | None = None
@@ -109,12 +83,12 @@ class PermissionSet:
 NO_PERMISSIONS = PermissionSet()
 
 
-def permits(user: PermissionSet, request: Request | RangeRequest, lessor: Lessor) -> bool:
+def permits(user: PermissionSet, request: Request | m.RangeRequest, lessor: Lessor) -> bool:
     rule = RULES.get(type(request))
     return rule is not None and rule(user, request, lessor)
 
 
-def _put(user: PermissionSet, request: PutRequest, lessor: Lessor) -> bool:
+def _put(user: PermissionSet, request: m.PutRequest, lessor: Lessor) -> bool:
     return (
         request.key in user.write
         and (not request.prev_kv or request.key in user.read)
@@ -122,23 +96,23 @@ def _put(user: PermissionSet, request: PutRequest, lessor: Lessor) -> bool:
     )
 
 
-def _range(user: PermissionSet, request: RangeRequest | Compare, lessor: Lessor) -> bool:
+def _range(user: PermissionSet, request: m.RangeRequest | m.Compare, lessor: Lessor) -> bool:
     return user.may_read(request.key, request.range_end)
 
 
-def _delete_range(user: PermissionSet, request: DeleteRangeRequest, lessor: Lessor) -> bool:
+def _delete_range(user: PermissionSet, request: m.DeleteRangeRequest, lessor: Lessor) -> bool:
     return user.may_write(request.key, request.range_end) and (
         not request.prev_kv or user.may_read(request.key, request.range_end)
     )
 
 
-def _txn(user: PermissionSet, request: TxnRequest, lessor: Lessor) -> bool:
+def _txn(user: PermissionSet, request: m.TxnRequest, lessor: Lessor) -> bool:
     return all(_range(user, compare, lessor) for compare in request.compare) and all(
         _op(user, op, lessor) for branch in (request.success, request.failure) for op in branch
     )
 
 
-def _op(user: PermissionSet, op: RequestOp, lessor: Lessor) -> bool:
+def _op(user: PermissionSet, op: m.RequestOp, lessor: Lessor) -> bool:
     """Check every request in `op`. A JSON client can set several, and although only one of them
     runs, this module does not decide which.
     """
@@ -151,12 +125,12 @@ def _op(user: PermissionSet, op: RequestOp, lessor: Lessor) -> bool:
     )
 
 
-def _revoke(user: PermissionSet, request: LeaseRevokeRequest, lessor: Lessor) -> bool:
+def _revoke(user: PermissionSet, request: m.LeaseRevokeRequest, lessor: Lessor) -> bool:
     return user.may_end_lease(request.ID, lessor)
 
 
-def _alarm(user: PermissionSet, request: AlarmRequest, lessor: Lessor) -> bool:
-    return user.root or request.action == AlarmAction.GET
+def _alarm(user: PermissionSet, request: m.AlarmRequest, lessor: Lessor) -> bool:
+    return user.root or request.action == m.AlarmAction.GET
 
 
 def _any_user(user: PermissionSet, request: Request, lessor: Lessor) -> bool:
@@ -172,35 +146,35 @@ def _members_only(user: PermissionSet, request: Request, lessor: Lessor) -> bool
 
 
 RULES: dict[type[Any], Callable[[PermissionSet, Any, Lessor], bool]] = {
-    PutRequest: _put,
-    RangeRequest: _range,
-    DeleteRangeRequest: _delete_range,
-    TxnRequest: _txn,
-    CompactionRequest: _root,
-    LeaseGrantRequest: _any_user,
-    LeaseRevokeRequest: _revoke,
+    m.PutRequest: _put,
+    m.RangeRequest: _range,
+    m.DeleteRangeRequest: _delete_range,
+    m.TxnRequest: _txn,
+    m.CompactionRequest: _root,
+    m.LeaseGrantRequest: _any_user,
+    m.LeaseRevokeRequest: _revoke,
     LeaseCheckpointRequest: _members_only,
     LeaseExpireRequest: _members_only,
-    AlarmRequest: _alarm,
-    DowngradeRequest: _root,
-    QuotaRequest: _root,
+    m.AlarmRequest: _alarm,
+    m.DowngradeRequest: _root,
+    m.QuotaRequest: _root,
     PrefixQuotaRequest: _root,
     PrefixCountRequest: _members_only,
     MemberAttributesRequest: _root,
-    MemberUpdateRequest: _root,
-    AuthEnableRequest: _root,
-    AuthDisableRequest: _root,
+    m.MemberUpdateRequest: _root,
+    m.AuthEnableRequest: _root,
+    m.AuthDisableRequest: _root,
     # A member proposes this after verifying a password. A client that could send it directly would
     # get a token without one.
     AuthTokenRequest: _members_only,
     UserAddRequest: _root,
-    AuthUserDeleteRequest: _root,
+    m.AuthUserDeleteRequest: _root,
     UserChangePasswordRequest: _root,
-    AuthUserGrantRoleRequest: _root,
-    AuthUserRevokeRoleRequest: _root,
-    AuthRoleAddRequest: _root,
-    AuthRoleDeleteRequest: _root,
-    AuthRoleGrantPermissionRequest: _root,
-    AuthRoleRevokePermissionRequest: _root,
+    m.AuthUserGrantRoleRequest: _root,
+    m.AuthUserRevokeRoleRequest: _root,
+    m.AuthRoleAddRequest: _root,
+    m.AuthRoleDeleteRequest: _root,
+    m.AuthRoleGrantPermissionRequest: _root,
+    m.AuthRoleRevokePermissionRequest: _root,
 }
 """The rule for each request type in the log, and for reads, which bypass it."""

@@ -20,26 +20,13 @@ from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check
 from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
 from esker.node.services.request_tasks import Checkpoint
+from esker.protocol import messages as m
 from esker.protocol.errors import (
     AuthFailed,
     AuthNotEnabled,
     AuthOldRevision,
     InvalidArgument,
     NoPasswordUser,
-)
-from esker.protocol.messages import (
-    AuthenticateRequest,
-    AuthenticateResponse,
-    AuthRoleGetRequest,
-    AuthRoleGetResponse,
-    AuthRoleListResponse,
-    AuthStatusResponse,
-    AuthUserAddRequest,
-    AuthUserChangePasswordRequest,
-    AuthUserGetRequest,
-    AuthUserGetResponse,
-    AuthUserListResponse,
-    EmptyMessage,
 )
 
 
@@ -68,10 +55,10 @@ class AuthService:
     # -- passwords
 
     async def authenticate(
-        self, request: AuthenticateRequest, _caller: Caller
-    ) -> AuthenticateResponse:
+        self, request: m.AuthenticateRequest, _caller: Caller
+    ) -> m.AuthenticateResponse:
         token = await self.log_in(request.name, request.password)
-        return AuthenticateResponse(self._revision(), token)
+        return m.AuthenticateResponse(self._revision(), token)
 
     async def log_in(self, name: str, password: str) -> str:
         """Verify the password and return a new token.
@@ -108,14 +95,14 @@ class AuthService:
         if not await self._passwords.matches(password, hashed):
             raise AuthFailed
 
-    async def user_add(self, request: AuthUserAddRequest, caller: Caller) -> Any:
+    async def user_add(self, request: m.AuthUserAddRequest, caller: Caller) -> Any:
         check(UserAddRequest(request.name))
         no_password = request.options is not None and request.options.no_password
         hashed = b"" if no_password else await self._hashed(request)
         return await self._consensus.ask(UserAddRequest(request.name, hashed), caller)
 
     async def user_change_password(
-        self, request: AuthUserChangePasswordRequest, caller: Caller
+        self, request: m.AuthUserChangePasswordRequest, caller: Caller
     ) -> Any:
         """As in etcd, an empty password locks the user out until a new one is set."""
         check(UserChangePasswordRequest(request.name))
@@ -125,7 +112,9 @@ class AuthService:
         changed = UserChangePasswordRequest(request.name, hashed)
         return await self._consensus.ask(changed, caller)
 
-    async def _hashed(self, request: AuthUserAddRequest | AuthUserChangePasswordRequest) -> bytes:
+    async def _hashed(
+        self, request: m.AuthUserAddRequest | m.AuthUserChangePasswordRequest
+    ) -> bytes:
         """Hash the password, which may be empty, or return the bcrypt hash that the client sent."""
         if request.password or not request.hashedPassword:
             return await self._passwords.hash(request.password)
@@ -138,34 +127,38 @@ class AuthService:
 
     # -- reads
 
-    async def status(self, _request: EmptyMessage, _caller: Caller) -> AuthStatusResponse:
+    async def status(self, _request: m.EmptyMessage, _caller: Caller) -> m.AuthStatusResponse:
         """Public, because a program that signs its own JWTs needs the auth revision for them."""
         await wait_for_result(self._consensus.linearizable)
-        return AuthStatusResponse(self._revision(), self._users.enabled, self._users.revision)
+        return m.AuthStatusResponse(self._revision(), self._users.enabled, self._users.revision)
 
-    async def user_get(self, request: AuthUserGetRequest, caller: Caller) -> AuthUserGetResponse:
+    async def user_get(
+        self, request: m.AuthUserGetRequest, caller: Caller
+    ) -> m.AuthUserGetResponse:
         """Return a user's roles. Allowed for that user and for root."""
         revision = await self._catch_up()
         if caller is None or caller.user != request.name:
             self._access.require_root(caller)
-        return AuthUserGetResponse(revision, self._users.roles_of(request.name))
+        return m.AuthUserGetResponse(revision, self._users.roles_of(request.name))
 
-    async def role_get(self, request: AuthRoleGetRequest, caller: Caller) -> AuthRoleGetResponse:
+    async def role_get(
+        self, request: m.AuthRoleGetRequest, caller: Caller
+    ) -> m.AuthRoleGetResponse:
         """Return a role's permissions. Allowed for its users and for root."""
         revision = await self._catch_up()
         if caller is None or request.role not in self._users.roles_of(caller.user):
             self._access.require_root(caller)
-        return AuthRoleGetResponse(revision, self._users.permissions_of(request.role))
+        return m.AuthRoleGetResponse(revision, self._users.permissions_of(request.role))
 
-    async def user_list(self, _request: EmptyMessage, caller: Caller) -> AuthUserListResponse:
+    async def user_list(self, _request: m.EmptyMessage, caller: Caller) -> m.AuthUserListResponse:
         revision = await self._catch_up()
         self._access.require_root(caller)
-        return AuthUserListResponse(revision, self._users.users())
+        return m.AuthUserListResponse(revision, self._users.users())
 
-    async def role_list(self, _request: EmptyMessage, caller: Caller) -> AuthRoleListResponse:
+    async def role_list(self, _request: m.EmptyMessage, caller: Caller) -> m.AuthRoleListResponse:
         revision = await self._catch_up()
         self._access.require_root(caller)
-        return AuthRoleListResponse(revision, self._users.roles())
+        return m.AuthRoleListResponse(revision, self._users.roles())
 
     async def _catch_up(self) -> int:
         """Wait until this member is up to date, and return the store's revision.

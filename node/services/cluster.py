@@ -7,15 +7,7 @@ from esker.node.apply.requests import Caller
 from esker.node.membership.reconfigure import MemberChanges
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import wait_for_result
-from esker.protocol.messages import (
-    MemberAddRequest,
-    MemberAddResponse,
-    MemberListRequest,
-    MemberListResponse,
-    MemberPromoteRequest,
-    MemberRemoveRequest,
-    MemberUpdateRequest,
-)
+from esker.protocol import messages as m
 
 
 class ClusterService:
@@ -26,24 +18,26 @@ class ClusterService:
         self._members = members
         self._changes = changes
 
-    async def list(self, request: MemberListRequest, _caller: Caller) -> MemberListResponse:
+    async def list(self, request: m.MemberListRequest, _caller: Caller) -> m.MemberListResponse:
         """Without `linearizable`, the list is this member's view and may be stale."""
         if request.linearizable:
             await wait_for_result(self._consensus.linearizable)
-        return MemberListResponse(members=listed(self._members))
+        return m.MemberListResponse(members=listed(self._members))
 
-    async def add(self, request: MemberAddRequest, caller: Caller) -> MemberAddResponse:
+    async def add(self, request: m.MemberAddRequest, caller: Caller) -> m.MemberAddResponse:
         result = await self._changes.add(request.peerURLs, caller, is_learner=request.isLearner)
-        return MemberAddResponse(member=result.member, members=result.members)
+        return m.MemberAddResponse(member=result.member, members=result.members)
 
-    async def remove(self, request: MemberRemoveRequest, caller: Caller) -> MemberListResponse:
+    async def remove(self, request: m.MemberRemoveRequest, caller: Caller) -> m.MemberListResponse:
         result = await self._changes.remove(request.ID, caller)
-        return MemberListResponse(members=result.members)
+        return m.MemberListResponse(members=result.members)
 
-    async def update(self, request: MemberUpdateRequest, caller: Caller) -> MemberListResponse:
+    async def update(self, request: m.MemberUpdateRequest, caller: Caller) -> m.MemberListResponse:
         result = await self._changes.update(request.ID, request.peerURLs, caller)
-        return MemberListResponse(members=result.members)
+        return m.MemberListResponse(members=result.members)
 
-    async def promote(self, request: MemberPromoteRequest, caller: Caller) -> MemberListResponse:
+    async def promote(
+        self, request: m.MemberPromoteRequest, caller: Caller
+    ) -> m.MemberListResponse:
         result = await self._changes.promote(request.ID, caller)
-        return MemberListResponse(members=result.members)
+        return m.MemberListResponse(members=result.members)

@@ -15,20 +15,9 @@ from esker.node.apply.requests import Caller
 from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
 from esker.node.services.claims import Claims, deletion, queue_of, while_claimed
+from esker.protocol import messages as m
 from esker.protocol.errors import ClaimFailed
 from esker.protocol.kv import EventType, KeyValue
-from esker.protocol.messages import (
-    CampaignRequest,
-    CampaignResponse,
-    LeaderKey,
-    LeaderRequest,
-    LeaderResponse,
-    ProclaimRequest,
-    PutRequest,
-    RequestOp,
-    ResignRequest,
-    RevisionResponse,
-)
 
 
 class ElectionService:
@@ -37,46 +26,46 @@ class ElectionService:
         self._claims = claims
         self._watches = watches
 
-    async def campaign(self, request: CampaignRequest, caller: Caller) -> CampaignResponse:
+    async def campaign(self, request: m.CampaignRequest, caller: Caller) -> m.CampaignResponse:
         """Wait until the client leads, and return its key. Disconnecting ends the candidacy."""
         claim = await self._claims.enter(request.name, request.lease, request.value, caller)
-        leader = LeaderKey(request.name, claim.key, claim.rev, claim.lease)
+        leader = m.LeaderKey(request.name, claim.key, claim.rev, claim.lease)
         if claim.value != request.value:
-            await self.proclaim(ProclaimRequest(leader, request.value), caller)
+            await self.proclaim(m.ProclaimRequest(leader, request.value), caller)
         await self._claims.wait(claim, caller)
-        return CampaignResponse(claim.revision, leader)
+        return m.CampaignResponse(claim.revision, leader)
 
-    async def proclaim(self, request: ProclaimRequest, caller: Caller) -> RevisionResponse:
+    async def proclaim(self, request: m.ProclaimRequest, caller: Caller) -> m.RevisionResponse:
         """Update the leader's value. Raises ClaimFailed if its key has been deleted.
 
         If the request names no lease, the key keeps its current one. Without a lease it would
         outlive the leader, and no other candidate could win.
         """
         leader = _required(request.leader)
-        put = PutRequest(leader.key, request.value, leader.lease, ignore_lease=not leader.lease)
-        transaction = while_claimed(leader.key, leader.rev, RequestOp(request_put=put))
+        put = m.PutRequest(leader.key, request.value, leader.lease, ignore_lease=not leader.lease)
+        transaction = while_claimed(leader.key, leader.rev, m.RequestOp(request_put=put))
         response = await self._claims.txn(transaction, caller)
         if not response.succeeded:
             raise ClaimFailed("election: not leader")
-        return RevisionResponse(response.revision)
+        return m.RevisionResponse(response.revision)
 
-    async def resign(self, request: ResignRequest, caller: Caller) -> RevisionResponse:
+    async def resign(self, request: m.ResignRequest, caller: Caller) -> m.RevisionResponse:
         """Delete the leader's key, if it still exists."""
         leader = _required(request.leader)
         transaction = while_claimed(leader.key, leader.rev, deletion(leader.key))
         response = await self._claims.txn(transaction, caller)
-        return RevisionResponse(response.revision)
+        return m.RevisionResponse(response.revision)
 
-    async def leader(self, request: LeaderRequest, caller: Caller) -> LeaderResponse:
+    async def leader(self, request: m.LeaderRequest, caller: Caller) -> m.LeaderResponse:
         """Return the current leader's key and value. Raises ClaimFailed if there is no leader."""
         found = await self._claims.oldest(request.name, caller)
         if not found.kvs:
             raise ClaimFailed("election: no leader")
-        return LeaderResponse(found.revision, found.kvs[0])
+        return m.LeaderResponse(found.revision, found.kvs[0])
 
     async def observe(
-        self, request: LeaderRequest, caller: Caller
-    ) -> AsyncIterator[LeaderResponse]:
+        self, request: m.LeaderRequest, caller: Caller
+    ) -> AsyncIterator[m.LeaderResponse]:
         """Yield the current leader, waiting for one if necessary, then each new value and leader.
 
         No value of a yielded leader is skipped. If several leaders come and go while the queue is
@@ -89,10 +78,10 @@ class ElectionService:
                 await self._claims.change(queue)
                 continue
             leader = found.kvs[0]
-            yield LeaderResponse(found.revision, leader)
+            yield m.LeaderResponse(found.revision, leader)
             async with aclosing(self._values(leader, found.revision, caller)) as values:
                 async for kv in values:
-                    yield LeaderResponse(kv.mod_revision, kv)
+                    yield m.LeaderResponse(kv.mod_revision, kv)
 
     async def _values(
         self, leader: KeyValue, revision: int, caller: Caller
@@ -111,7 +100,7 @@ class ElectionService:
                         yield event.kv
 
 
-def _required(leader: LeaderKey | None) -> LeaderKey:
+def _required(leader: m.LeaderKey | None) -> m.LeaderKey:
     if leader is None:
         raise ClaimFailed('"leader" field must be provided')
     return leader

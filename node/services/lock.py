@@ -8,13 +8,7 @@ from esker.node.apply.requests import Caller
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.claims import Claims
 from esker.node.services.kv import Kv
-from esker.protocol.messages import (
-    DeleteRangeRequest,
-    LockRequest,
-    LockResponse,
-    RevisionResponse,
-    UnlockRequest,
-)
+from esker.protocol import messages as m
 
 
 class LockService:
@@ -22,16 +16,16 @@ class LockService:
         self._kv = kv
         self._claims = claims
 
-    async def lock(self, request: LockRequest, caller: Caller) -> LockResponse:
+    async def lock(self, request: m.LockRequest, caller: Caller) -> m.LockResponse:
         """Wait until the client holds the lock, and return its key. Disconnecting withdraws it.
 
         Raises ClaimFailed if the lease expires first, and StoppedWaiting on shutdown.
         """
         claim = await self._claims.enter(request.name, request.lease, b"", caller)
-        return LockResponse(await self._claims.wait(claim, caller), claim.key)
+        return m.LockResponse(await self._claims.wait(claim, caller), claim.key)
 
-    async def unlock(self, request: UnlockRequest, caller: Caller) -> RevisionResponse:
+    async def unlock(self, request: m.UnlockRequest, caller: Caller) -> m.RevisionResponse:
         """Delete the client's key, if it exists."""
-        deletion = DeleteRangeRequest(request.key)
+        deletion = m.DeleteRangeRequest(request.key)
         response = await wait_for_result(lambda done: self._kv.delete_range(deletion, caller, done))
-        return RevisionResponse(response.revision)
+        return m.RevisionResponse(response.revision)

@@ -28,7 +28,7 @@ class Twin(Generic[Inner_co]):
         self._runner, self._inner = runner, inner
 
     def original(self) -> Inner_co:
-        """Return the asyncio object, which must be used only on the background loop."""
+        """Return the asyncio object. Only a client may be used outside the background loop."""
         return self._inner
 
 

@@ -22,13 +22,7 @@ from esker.ctl.options import (
 from esker.ctl.output import BLANK, Bare, Field, as_json, emit, header_fields, human_seconds
 from esker.ctl.parsing import Group
 from esker.objects.units import human_bytes
-from esker.protocol.messages import (
-    AlarmType,
-    DowngradeInfo,
-    HashKVRequest,
-    HashKVResponse,
-    StatusResponse,
-)
+from esker.protocol import messages as m
 
 Result = TypeVar("Result")
 
@@ -101,11 +95,11 @@ def status(cluster: bool) -> None:
         raise click.exceptions.Exit(ERROR)
 
 
-def _status_rows(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[list[str]]:
+def _status_rows(rows: Sequence[tuple[str, m.StatusResponse]]) -> Iterator[list[str]]:
     for target, response in rows:
         member = response.header.member_id
         size, in_use = response.dbSize, response.dbSizeInUse
-        downgrade = response.downgradeInfo or DowngradeInfo()
+        downgrade = response.downgradeInfo or m.DowngradeInfo()
         yield [
             target,
             f"{member:x}",
@@ -126,7 +120,7 @@ def _status_rows(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[list[st
         ]
 
 
-def _status_fields(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[Field]:
+def _status_fields(rows: Sequence[tuple[str, m.StatusResponse]]) -> Iterator[Field]:
     for target, response in rows:
         yield from header_fields(response)
         yield "Version", response.version
@@ -140,7 +134,7 @@ def _status_fields(rows: Sequence[tuple[str, StatusResponse]]) -> Iterator[Field
         yield "RaftAppliedIndex", response.raftAppliedIndex
         yield "Errors", Bare(f"[{' '.join(response.errors)}]")
         yield "Endpoint", target
-        downgrade = response.downgradeInfo or DowngradeInfo()
+        downgrade = response.downgradeInfo or m.DowngradeInfo()
         yield "DowngradeTargetVersion", downgrade.targetVersion
         yield "DowngradeEnabled", downgrade.enabled
         yield BLANK
@@ -182,7 +176,7 @@ def _probe(client: BlockingClient) -> tuple[float, str]:
     except Error as error:
         problem = error_text(error)
     else:
-        active = "".join(f"{AlarmType(alarm.alarm).name} " for alarm in alarms)
+        active = "".join(f"{m.AlarmType(alarm.alarm).name} " for alarm in alarms)
         problem = f"Active Alarm(s): {active}" if active else ""
     return time.monotonic() - started, problem
 
@@ -202,7 +196,7 @@ def _health_fields(rows: Sequence[tuple[str, bool, str, str]]) -> Iterator[Field
 def hashkv(cluster: bool, rev: int) -> None:
     """Show the hash of each endpoint's history. Members with equal data have equal hashes."""
     rows, last_error = _query_endpoints(
-        cluster, "hash", lambda client: client.call(rpcs.HASH_KV, HashKVRequest(rev))
+        cluster, "hash", lambda client: client.call(rpcs.HASH_KV, m.HashKVRequest(rev))
     )
     cells = [(target, str(response.hash), str(response.hash_revision)) for target, response in rows]
     emit(
@@ -217,7 +211,7 @@ def hashkv(cluster: bool, rev: int) -> None:
         raise last_error
 
 
-def _hash_fields(rows: Sequence[tuple[str, HashKVResponse]]) -> Iterator[Field]:
+def _hash_fields(rows: Sequence[tuple[str, m.HashKVResponse]]) -> Iterator[Field]:
     for target, response in rows:
         yield from header_fields(response)
         yield "Endpoint", target

@@ -39,14 +39,8 @@ from esker.ctl.progress import TERMINAL
 from esker.ctl.txn_syntax import parse_compare, read_section, split_arguments
 from esker.ctl.views.kv import show
 from esker.objects.quoting import quoted
+from esker.protocol import messages as m
 from esker.protocol.kv import SortOrder, SortTarget
-from esker.protocol.messages import (
-    CompactionRequest,
-    DeleteRangeRequest,
-    PutRequest,
-    RangeRequest,
-    RangeResponse,
-)
 from esker.snapshots.reporter import SILENT
 
 ORDERS = {"": SortOrder.NONE, "ASCEND": SortOrder.ASCEND, "DESCEND": SortOrder.DESCEND}
@@ -97,7 +91,7 @@ def put_request(
     ignore_value: bool,
     ignore_lease: bool,
     stdin: bool = True,
-) -> PutRequest:
+) -> m.PutRequest:
     """Build a put request. If `stdin` is true, a missing value is read from standard input."""
     if ignore_value and len(args) > 1:
         fail("put command needs only 1 argument when 'ignore-value' is set", BAD_ARGUMENTS)
@@ -110,7 +104,7 @@ def put_request(
         if not value:
             fail("put command needs 1 argument and input from stdin or 2 arguments", BAD_ARGUMENTS)
     lease_id = parse_int(lease, "bad lease ID ({}), expecting ID in Hex", base=16)
-    return PutRequest(os.fsencode(args[0]), value, lease_id, prev_kv, ignore_value, ignore_lease)
+    return m.PutRequest(os.fsencode(args[0]), value, lease_id, prev_kv, ignore_value, ignore_lease)
 
 
 @click.command("get", cls=Command)
@@ -154,7 +148,7 @@ def get(*, print_value_only: bool, stream: bool, **options: Any) -> None:
         _show_parts([response], count_only=request.count_only, values_only=print_value_only)
 
 
-def _show_parts(parts: Iterable[RangeResponse], *, count_only: bool, values_only: bool) -> None:
+def _show_parts(parts: Iterable[m.RangeResponse], *, count_only: bool, values_only: bool) -> None:
     """Print a range that may arrive in parts. Only the last one has the header and the count."""
     if write_format() != "simple":
         *earlier, last = parts
@@ -170,7 +164,7 @@ def _show_parts(parts: Iterable[RangeResponse], *, count_only: bool, values_only
 
 def get_request(
     *, args: Sequence[str], consistency: str, order: str, sort_by: str, **flags: Any
-) -> RangeRequest:
+) -> m.RangeRequest:
     if flags["keys_only"] and flags["count_only"]:
         message = "`--keys-only` and `--count-only` cannot be set at the same time, choose one"
         fail(message, BAD_ARGUMENTS)
@@ -181,7 +175,7 @@ def get_request(
         fail(f"bad sort order {order}", BAD_FEATURE)
     if sort_by.upper() not in TARGETS:
         fail(f"bad sort target {sort_by}", BAD_FEATURE)
-    return RangeRequest(
+    return m.RangeRequest(
         key,
         range_end,
         limit=flags["limit"],
@@ -210,7 +204,7 @@ def _revision(flags: Mapping[str, Any]) -> int:
     return revision_at(new_client(table=False), flags["at"], flags["backup"], TERMINAL)
 
 
-def _can_paginate(request: RangeRequest) -> bool:
+def _can_paginate(request: m.RangeRequest) -> bool:
     """Return whether a request is an unlimited multi-key range in key order."""
     is_sorted = request.sort_order != SortOrder.NONE or request.sort_target != SortTarget.KEY
     return bool(request.range_end) and not (request.limit or request.count_only or is_sorted)
@@ -231,11 +225,11 @@ def delete(**options: Any) -> None:
 
 def delete_request(
     *, args: Sequence[str], prefix: bool, from_key: bool, prev_kv: bool, confirmed: bool
-) -> DeleteRangeRequest:
+) -> m.DeleteRangeRequest:
     """Build a delete request. Two keys may have been meant as a list, so ask first, or in a script,
     warn and pause as etcdctl does.
     """
-    request = DeleteRangeRequest(*_range("del", args, prefix, from_key), prev_kv)
+    request = m.DeleteRangeRequest(*_range("del", args, prefix, from_key), prev_kv)
     if len(args) > 1 and not confirmed:
         effect = f"Keys between {quoted(args[0])} and {quoted(args[1])} will be deleted."
         if sys.stdin.isatty():
@@ -298,5 +292,5 @@ def parse_request(line: str) -> op.Operation:
 def compaction(number: str, physical: bool) -> None:
     """Discard the history before a revision: compaction <revision>."""
     revision = parse_int(number, "{}", exit_code=ERROR)
-    new_client(no_deadline=physical).call(rpcs.COMPACT, CompactionRequest(revision, physical))
+    new_client(no_deadline=physical).call(rpcs.COMPACT, m.CompactionRequest(revision, physical))
     click.echo(f"compacted revision {revision}")

@@ -20,14 +20,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import Field, as_json, b64, display_id, emit, emit_response, header_fields
 from esker.ctl.parsing import Group
-from esker.protocol.messages import (
-    LeaseGrantRequest,
-    LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse,
-    LeaseRevokeRequest,
-    LeaseTimeToLiveRequest,
-    Response,
-)
+from esker.protocol import messages as m
 
 
 @click.group("lease", cls=Group)
@@ -41,7 +34,7 @@ def format_lease_id(lease_id: int) -> str:
 
 
 def _show(
-    response: Response,
+    response: m.Response,
     lines: Sequence[bytes | str],
     json_fields: Mapping[str, object],
     fields: Sequence[Field],
@@ -67,7 +60,7 @@ def grant(seconds: str) -> None:
     """Grant a lease: lease grant <seconds>."""
     ttl = parse_int(seconds, "bad TTL ({})")
     try:
-        response = new_client(table=False).call(rpcs.LEASE_GRANT, LeaseGrantRequest(ttl))
+        response = new_client(table=False).call(rpcs.LEASE_GRANT, m.LeaseGrantRequest(ttl))
     except Error as error:
         fail(f"failed to grant lease ({error_text(error)})")
     lease_id, granted = response.ID, response.TTL
@@ -82,7 +75,7 @@ def revoke(hex_id: str) -> None:
     """Revoke a lease and delete its keys: lease revoke <lease ID>."""
     lease_id = _lease_id(hex_id)
     try:
-        response = new_client(table=False).call(rpcs.LEASE_REVOKE, LeaseRevokeRequest(lease_id))
+        response = new_client(table=False).call(rpcs.LEASE_REVOKE, m.LeaseRevokeRequest(lease_id))
     except Error as error:
         fail(f"failed to revoke lease ({error_text(error)})")
     emit_response(response, [f"lease {format_lease_id(lease_id)} revoked"])
@@ -94,7 +87,7 @@ def revoke(hex_id: str) -> None:
 def timetolive(hex_id: str, keys: bool) -> None:
     """Show a lease's remaining TTL: lease timetolive <lease ID>."""
     lease_id = _lease_id(hex_id)
-    request = LeaseTimeToLiveRequest(lease_id, keys)
+    request = m.LeaseTimeToLiveRequest(lease_id, keys)
     response = new_client(table=False).call(rpcs.LEASE_TIME_TO_LIVE, request)
     remaining, granted, attached = response.TTL, response.grantedTTL, response.keys
     line = _time_line(lease_id, remaining, granted, attached if keys else None)
@@ -131,7 +124,7 @@ def lease_list() -> None:
 def keep_alive(hex_id: str, once: bool) -> None:
     """Keep a lease alive until interrupted: lease keep-alive <lease ID>."""
     lease_id = _lease_id(hex_id)
-    client, request = new_client(table=False), LeaseKeepAliveRequest(lease_id)
+    client, request = new_client(table=False), m.LeaseKeepAliveRequest(lease_id)
     while (response := client.call(rpcs.LEASE_KEEP_ALIVE, request)).TTL > 0:
         _show_renewal(response)
         if once:
@@ -145,7 +138,7 @@ def keep_alive(hex_id: str, once: bool) -> None:
         click.echo(f"lease {format_lease_id(lease_id)} expired or revoked.")
 
 
-def _show_renewal(response: LeaseKeepAliveResponse) -> None:
+def _show_renewal(response: m.LeaseKeepAliveResponse) -> None:
     lease_id, ttl = response.ID, response.TTL
     line = f"lease {format_lease_id(lease_id)} keepalived with TTL({ttl})"
     fields = [("ID", display_id(lease_id, 16)), ("TTL", ttl)]

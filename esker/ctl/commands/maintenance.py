@@ -21,14 +21,7 @@ from esker.ctl.options import (
 from esker.ctl.output import BLANK, Bare, Field, display_id, emit_response, human_seconds
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
-from esker.protocol.messages import (
-    AlarmAction,
-    AlarmRequest,
-    AlarmResponse,
-    AlarmType,
-    DowngradeAction,
-    DowngradeRequest,
-)
+from esker.protocol import messages as m
 
 
 @click.command("defrag", cls=Command)
@@ -77,21 +70,23 @@ def alarm_disarm() -> None:
     client = new_client(table=False)
     response = client.call(rpcs.ALARM)
     for raised in response.alarms:
-        client.call(rpcs.ALARM, AlarmRequest(AlarmAction.DEACTIVATE, raised.memberID, raised.alarm))
+        client.call(
+            rpcs.ALARM, m.AlarmRequest(m.AlarmAction.DEACTIVATE, raised.memberID, raised.alarm)
+        )
     _show(response)
 
 
-def _show(response: AlarmResponse) -> None:
+def _show(response: m.AlarmResponse) -> None:
     lines = (
-        f"memberID:{one.memberID} alarm:{AlarmType(one.alarm).name}" for one in response.alarms
+        f"memberID:{one.memberID} alarm:{m.AlarmType(one.alarm).name}" for one in response.alarms
     )
     emit_response(response, lines, _alarm_fields(response))
 
 
-def _alarm_fields(response: AlarmResponse) -> Iterator[Field]:
+def _alarm_fields(response: m.AlarmResponse) -> Iterator[Field]:
     for raised in response.alarms:
         yield "MemberID", display_id(raised.memberID)
-        yield "AlarmType", Bare(AlarmType(raised.alarm).name)
+        yield "AlarmType", Bare(m.AlarmType(raised.alarm).name)
         yield BLANK
 
 
@@ -128,7 +123,7 @@ def _target_version(args: Sequence[str]) -> str:
 
 
 def _downgrade(action: str, version: str) -> None:
-    request = DowngradeRequest(DowngradeAction[action.upper()], version)
+    request = m.DowngradeRequest(m.DowngradeAction[action.upper()], version)
     response = new_client(table=False).call(rpcs.DOWNGRADE, request)
     line = f"Downgrade {action} success, cluster version {response.version}"
     emit_response(response, [line], [("Version", response.version)])

@@ -12,8 +12,8 @@ import msgspec
 from esker.analyzer.analysis import Progress, analyze
 from esker.analyzer.report_json import json_of
 from esker.client import (
-    BlockingCall,
     BlockingClient,
+    Call,
     Error,
     MemberNotFound,
     PermissionDenied,
@@ -63,8 +63,8 @@ class ClusterSource:
         name = ", ".join(client.endpoints)
         self.about = About("esker" if _is_esker(client) else "etcd", name, _user(client))
         self.handlers: dict[rpcs.Rpc[Any, Any], Handler] = {
-            **{rpc: partial(in_thread, client.call, rpc) for rpc in _QUICK},
-            **{rpc: partial(in_thread, self._patient.call, rpc) for rpc in _SLOW},
+            **{rpc: partial(client.original().call, rpc) for rpc in _QUICK},
+            **{rpc: partial(self._patient.original().call, rpc) for rpc in _SLOW},
             rpcs.JOB: partial(in_thread, self._job),
             rpcs.TOP: partial(in_thread, self._top),
         }
@@ -72,8 +72,8 @@ class ClusterSource:
             self.handlers[rpcs.MEMBER_STATUS] = partial(in_thread, self._status)
             self.handlers[rpcs.SPACE] = Reports(self._analyze).space
 
-    def watch(self, request: m.WatchRequest) -> BlockingCall[m.WatchRequest, m.WatchResponse]:
-        return self._client.open(rpcs.WATCH, request)
+    async def watch(self, request: m.WatchRequest) -> Call[m.WatchRequest, m.WatchResponse]:
+        return await self._client.original().open(rpcs.WATCH, request)
 
     def history(self) -> bytes:
         """Return the history of the member that the console takes for its own."""

@@ -24,7 +24,7 @@ from typing import TypeVar
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from esker.client import BlockingCall, Error, Rejected, Unimplemented, rpcs
+from esker.client import Call, Error, Rejected, Unimplemented, rpcs
 from esker.ctl.ui.source import Source, in_thread
 from esker.node.codec.json_codec import JsonCodec, decoder
 from esker.node.web.console import CONTENT_TYPES, HEADERS, file
@@ -108,7 +108,7 @@ class _Server:
         with suppress(ConnectionError):  # The tab was closed.
             try:
                 create = _decode(WatchRequest, first.data.encode())
-                with await in_thread(self._source.watch, create) as stream:
+                with await self._source.watch(create) as stream:
                     await _relay(stream, browser)
             except Error as error:
                 if error.cancellation is not None:
@@ -123,14 +123,12 @@ async def _file(request: web.Request) -> web.Response:
     return web.Response(status=found.status, headers=found.headers, body=found.body)
 
 
-async def _relay(
-    stream: BlockingCall[WatchRequest, WatchResponse], browser: web.WebSocketResponse
-) -> None:
+async def _relay(stream: Call[WatchRequest, WatchResponse], browser: web.WebSocketResponse) -> None:
     """Read a response only once the previous one is sent, so a slow tab cannot fill the memory."""
     closed = asyncio.ensure_future(browser.receive())
     closed.add_done_callback(lambda _: stream.close())
     try:
-        while (response := await in_thread(stream.receive)) is not None:
+        async for response in stream:
             await _send_result(browser, response)
     finally:
         closed.cancel()

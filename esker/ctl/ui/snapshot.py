@@ -23,13 +23,7 @@ from esker.mvcc.store import Store
 from esker.node.apply.txn import is_read_only, range_steps, read_txn_steps
 from esker.node.files.etcd_files.convert import ConversionError
 from esker.node.files.restore import copy_database, open_copy
-from esker.protocol.messages import (
-    RangeRequest,
-    RangeResponse,
-    TxnRequest,
-    TxnResponse,
-    WatchRequest,
-)
+from esker.protocol import messages as m
 from esker.protocol.status import status_of
 from esker.snapshots.files import check_digest
 
@@ -67,15 +61,15 @@ class SnapshotSource:
             rpcs.SPACE: reports.space,
         }
 
-    def _range(self, request: RangeRequest) -> Steps[RangeResponse]:
+    def _range(self, request: m.RangeRequest) -> Steps[m.RangeResponse]:
         return range_steps(self._store.view(), request)
 
-    def _txn(self, request: TxnRequest) -> Steps[TxnResponse]:
+    def _txn(self, request: m.TxnRequest) -> Steps[m.TxnResponse]:
         if not is_read_only(request):
             raise Unimplemented("a snapshot is read-only")
         return read_txn_steps(self._store, request)
 
-    def watch(self, request: WatchRequest) -> NoReturn:
+    async def watch(self, request: m.WatchRequest) -> NoReturn:
         raise Unimplemented("a snapshot never changes")
 
     def history(self) -> NoReturn:

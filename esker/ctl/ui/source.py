@@ -15,16 +15,10 @@ from esker.analyzer.analysis import Progress
 from esker.analyzer.source import SourceError
 from esker.backup.errors import BackupError
 from esker.backup.times import read_timeline
-from esker.client import BlockingCall, BlockingClient, Error
+from esker.client import BlockingClient, Call, Error
 from esker.node.api.timeline import thin
+from esker.protocol import messages as m
 from esker.protocol.console_messages import TimesResponse
-from esker.protocol.messages import (
-    EmptyMessage,
-    SpaceRequest,
-    SpaceResponse,
-    WatchRequest,
-    WatchResponse,
-)
 from esker.protocol.rpcs import Rpc
 from esker.snapshots.errors import SnapshotError
 
@@ -54,8 +48,8 @@ class Source(Protocol):
     about: About
     handlers: dict[Rpc[Any, Any], Handler]
 
-    def watch(self, request: WatchRequest) -> BlockingCall[WatchRequest, WatchResponse]:
-        """Open a watch. Blocks, and raises Error."""
+    async def watch(self, request: m.WatchRequest) -> Call[m.WatchRequest, m.WatchResponse]:
+        """Open a watch. Raises Error."""
 
     def history(self) -> bytes:
         """Return a member's /debug/history. Blocks, and raises Error."""
@@ -64,9 +58,7 @@ class Source(Protocol):
 
 
 def in_thread(work: Callable[..., Result], *arguments: Any) -> asyncio.Future[Result]:
-    """Run blocking work. Unlike `asyncio.to_thread`, this does not make Ctrl-C wait for a download,
-    and open watches cannot use up a pool.
-    """
+    """Run blocking work. Unlike `asyncio.to_thread`, Ctrl-C need not wait for a download."""
     future: Future[Result] = Future()
     future.set_running_or_notify_cancel()
 
@@ -86,7 +78,7 @@ def times_handler(client: BlockingClient | None, backup: str | None) -> Handler:
     Raises BackupError if the backup is unusable now.
     """
 
-    def read(_request: EmptyMessage) -> TimesResponse:
+    def read(_request: m.EmptyMessage) -> TimesResponse:
         try:
             samples = read_timeline(client, backup).samples if backup else []
         except BackupError as error:
@@ -112,7 +104,7 @@ class Reports:
         self._reports: dict[bytes, asyncio.Future[Report]] = {}
         self._percent = 0
 
-    async def space(self, request: SpaceRequest) -> SpaceResponse:
+    async def space(self, request: m.SpaceRequest) -> m.SpaceResponse:
         prefix, fresh = request.prefix, request.fresh
         if fresh:
             self._reports.clear()
@@ -121,10 +113,10 @@ class Reports:
         report = self._reports[prefix]
         await asyncio.wait([report], timeout=PROGRESS_SECONDS)
         if not report.done():
-            return SpaceResponse(0, self._percent)
+            return m.SpaceResponse(0, self._percent)
         if report.exception():
             self._reports.pop(prefix, None)  # The next request tries again.
-        return SpaceResponse(0, 100, json.dumps(report.result()).encode())
+        return m.SpaceResponse(0, 100, json.dumps(report.result()).encode())
 
     def _run(self, prefix: bytes, fresh: bool) -> Report:
         with self._lock:
