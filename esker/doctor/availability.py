@@ -71,8 +71,9 @@ def _quorum(members: Members) -> Iterator[Problem]:
     # A member that has a leader proves that there is a quorum, whatever can be reached from here.
     if up < quorum and not any(member.leader for member in members):
         if len(down) < len(absent):
-            start = f"Start {', '.join(endpoints_of(down))}. " if down else ""
-            solution = f"{start}Follow the advice for the members that are waiting."
+            solution = "Follow the advice for the members that are waiting."
+            if down:
+                solution = f"Start {', '.join(endpoints_of(down))}. {solution}"
         else:
             rebuild = "restart one survivor with --force-new-cluster"
             solution = (
@@ -94,14 +95,14 @@ def _quorum(members: Members) -> Iterator[Problem]:
     if leaderless := [member for member in members if not member.error and not member.leader]:
         yield _no_leader(leaderless, _CHECK_PEERS)
     if len(voters) == 2 and not any(member.is_repairing or member.wait for member in members):
-        yield Problem(
-            Check.TWO_MEMBERS,
-            Severity.WARNING,
-            "A cluster with two voting members loses quorum if either fails.",
-            "Promote a learner: `eskerctl member promote`."
-            if len(members) > 2
-            else "Add a third member: `eskerctl member add`.",
-        )
+        learners = [member for member in members if member.is_learner]
+        solution = "Add a third member: `eskerctl member add`."
+        if any(not learner.error for learner in learners):
+            solution = "Promote a learner: `eskerctl member promote ID`."
+        elif learners:
+            solution = f"Start {learners[0].endpoint}. If it is gone, remove it, and add another."
+        what = "A cluster with two voting members loses quorum if either fails."
+        yield Problem(Check.TWO_MEMBERS, Severity.WARNING, what, solution)
 
 
 def _no_leader(members: Members, solution: str) -> Problem:

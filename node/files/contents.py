@@ -8,12 +8,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from esker.mvcc.backend import KEY, META
+from esker.mvcc.backend import KEY
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.overlay import Row
 from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone, main_of
-from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, decode_int
 from esker.mvcc.state import FIRST_REV
 from esker.node.apply.auth_store import has_auth_in
 from esker.node.apply.members import Past, past_of_snapshot
@@ -22,7 +21,9 @@ from esker.node.files.etcd_files.convert import etcd_rows, is_etcd_file
 
 
 class Contents(NamedTuple):
-    """`past` has the origins and peer URLs of the snapshot's cluster and its predecessors.
+    """`revision` is that of the last write, without any bump.
+
+    `past` has the origins and peer URLs of the snapshot's cluster and its predecessors.
     `has_origin` is false for a snapshot of etcd, whose cluster is known only by its URLs.
     """
 
@@ -44,8 +45,6 @@ def read_contents(path: str) -> Contents:
 
 def _contents(rows: Callable[[str], Iterator[Row]]) -> Contents:
     revision, keys = _count_keys(rows(KEY))
-    if compacted := dict(rows(META)).get(SCHEDULED_COMPACTED_REV):
-        revision = max(revision, decode_int(compacted))
     cluster = dict(rows(CLUSTER))
     return Contents(
         revision,

@@ -116,7 +116,7 @@ _ETCD_PEERS = Advice(
 _STOPPED = Advice(
     "a recovery",
     "`esker recover` has stopped this member. If that command was interrupted, run it again. To"
-    " cancel it and keep the data, {recover}, without --snapshot",
+    " cancel it and keep the data, {recover}, and without --snapshot",
     is_sealed=True,
 )
 _SEALED = {
@@ -218,7 +218,8 @@ def _how_to_recover(flags: Flags, files: Files, heard: Heard) -> str:
     logs = {name: state.position.last for name, state in states.items() if has_data(state)}
     if not logs:
         return "restore a backup with `esker recover --snapshot FILE`"
-    return f"run `esker recover` beside {max(sorted(logs), key=lambda name: logs[name])}"
+    newest = max(sorted(logs), key=lambda name: logs[name])
+    return f"run `esker recover` beside {newest}, with its flags"
 
 
 def _how_to_give_up(flags: Flags, files: Files, heard: Heard) -> str:
@@ -226,12 +227,14 @@ def _how_to_give_up(flags: Flags, files: Files, heard: Heard) -> str:
     seen here. Return "" if a recovery has done that, or if no such cluster is running.
     """
     cause = files.seal.cause if files.seal else None
-    is_wanted = any(each.member_at(flags.urls) or each.lists(flags.urls) for each in heard.running)
-    if cause is not Cause.LOST_WRITES and not (cause is Cause.RIVAL and is_wanted):
+    keepers = [
+        each.name for each in heard.running if each.member_at(flags.urls) or each.lists(flags.urls)
+    ]
+    if cause is not Cause.LOST_WRITES and not (cause is Cause.RIVAL and keepers):
         return ""
     lost = {flags.name, *(each.name for each in heard.waiting if each.sealed_for == 0)}
     command = shlex.join(["esker", "recover", "--lost", ",".join(sorted(lost))])
-    return f"run `{command}` beside a member of the other cluster"
+    return f"run `{command}` beside {min(keepers, default='another member')}, with its flags"
 
 
 def _without_etcd_peer(own: State, heard: Heard) -> str:
@@ -290,15 +293,15 @@ def advise_if_moved(flags: Flags, own: State) -> Advice | None:
     stayed = [
         m for m in others if not flags.peers.get(m.name, {*m.peerURLs}).isdisjoint(m.peerURLs)
     ]
-    text = "start all members with their new URLs in --initial-cluster, and run `esker recover`"
+    text = "run `esker recover` here, with this member's flags, once all run at their new URLs"
     if own.is_quorum([each.ID for each in stayed]):
         clients = ",".join(url for each in stayed for url in each.clientURLs)
         command = f"{_update_command(flags, own)} {shlex.quote(f'--endpoints={clients}')}"
         text = f"run `{command}`. If the others have moved too, {text}"
     return Advice(
         "its peers to learn its new address",
-        f"Its peers know this member as {_member(seat)}, where it does not hear itself. If it has"
-        f" moved, {text}",
+        f"The member list has this member at {seat.peerURLs[0]}, but it runs at {min(flags.urls)}."
+        f" If it has moved, {text}",
     )
 
 
@@ -313,7 +316,7 @@ def finding_of(config: NodeConfig, files: Files, decision: Decision) -> str:
         return files.finding
     if decision.peers:
         return f"without {', '.join(decision.peers)}, it cannot tell whether its ID was used before"
-    if files.seal:
+    if files.seal and own.cluster:
         return f"{data_dir} is from before the cluster was recovered"
     if files.condition is Condition.REMOVED:
         return f"{data_dir} belongs to member {own.member:x}, which was removed or replaced"

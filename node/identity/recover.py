@@ -42,10 +42,6 @@ SILENT_SECONDS = 30.0
 SETTLE_SECONDS = 10.0
 REJOIN_SECONDS = 15.0
 _POLL_SECONDS = 0.2
-STOPPED_ADVICE = (
-    "Members that have stopped stay stopped until you run this again. To cancel the recovery and"
-    " keep their data, run it without --snapshot"
-)
 
 
 class RecoveryError(Exception):
@@ -119,6 +115,12 @@ class Plan(NamedTuple):
         has_quorum = max(peers, key=lambda each: each.index).is_quorum(running)
         is_kept_out = any(sealed_for(each) not in (None, own.origin) for each in self.states)
         return self.restores or is_kept_out or not has_quorum
+
+    @property
+    def after_interruption(self) -> str:
+        advice = "Members that have stopped stay stopped until you run this again"
+        cancel = ". To cancel the restore and keep their data, run it without --snapshot"
+        return advice + cancel if self.restores else advice
 
     def loses_writes(self, party: Party) -> bool:
         """Whether `party` has writes that the keeper lacks, and that no restore is meant to undo.
@@ -196,13 +198,16 @@ class Recovery:
     async def plan(self, lost: Collection[str], *, restores: bool) -> Plan:
         """Find the members. This changes nothing."""
         flags = self._flags
+        if flags.name in lost:
+            raise RecoveryError(f"{flags.name} is in --lost, so run this beside another member")
         (keeper,) = await self._settled(as_seats({flags.name: flags.urls}))
         if keeper.state is None:
             found = [f"that is {each.state.name}" for each in await ask(self._ports, flags.urls)]
             why = "; ".join(found or (self._ports.failures.get(url, "") for url in flags.urls))
             raise RecoveryError(
-                f"{flags.name} does not respond at {', '.join(sorted(flags.urls))} ({why}). It must"
-                " be running, and this command needs the same --name and other flags, or --env-file"
+                f"the member {flags.name!r} does not respond at {', '.join(sorted(flags.urls))}"
+                f" ({why}). It must be running. Give this command that member's --env-file, or its"
+                " flags: --name, --initial-advertise-peer-urls, --data-dir and any for peer TLS"
             )
         own = keeper.state
         listed = [*as_seats(flags.peers), *(each for each in own.around if not each.ID)]
@@ -287,7 +292,7 @@ class Recovery:
         try:
             frozen = await self._freeze(plan, origin)
         except RecoveryError as error:
-            raise RecoveryError(f"{error}. {STOPPED_ADVICE}") from None
+            raise RecoveryError(f"{error}. {plan.after_interruption}") from None
         seats, past = [party.seat for party in plan.others], Past()
         for state in frozen.states:
             origins = dict.fromkeys([state.origin, *state.past.origins], (0, 0))
@@ -334,9 +339,7 @@ class Recovery:
             if sealed_for(state) is not None and not is_as_ordered:
                 raise RecoveryError(f"{keeper.name} has stopped again. See its log, and try again")
             if is_as_ordered and order.restores and order.origin not in state.staged:
-                raise RecoveryError(
-                    f"{keeper.name} has lost the restored snapshot. {STOPPED_ADVICE}"
-                )
+                raise RecoveryError(f"{keeper.name} has lost the restored snapshot. Run this again")
             return isinstance(state, Running) and state.origin == order.origin and state.has_leader
 
         self.has_ordered_birth = True

@@ -32,7 +32,7 @@ from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import RestoreError, restore_snapshot
 from esker.node.identity.directory import staged_paths
 from esker.node.identity.facts import Flags
-from esker.node.identity.recover import STOPPED_ADVICE, Party, Plan, Recovery, RecoveryError
+from esker.node.identity.recover import Party, Plan, Recovery, RecoveryError
 from esker.node.identity.spec import SpecSource, read_spec
 from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_sockets import ResolvingSockets, peer_sockets
@@ -71,16 +71,12 @@ def _parser() -> argparse.ArgumentParser:
         metavar="PATH|URL",
         help="restore it, and discard all later writes",
     )
-    add(
-        "--allow-other-cluster",
-        action="store_true",
-        help="accept a snapshot that is not from this cluster",
-    )
-    add(
-        "--allow-no-auth",
-        action="store_true",
-        help="accept a snapshot that turns authentication off",
-    )
+    for flag, kind in (
+        ("--allow-other-cluster", "is not from this cluster"),
+        ("--allow-no-auth", "turns authentication off"),
+    ):
+        text = f"accept a snapshot that {kind}"
+        add(flag, action="append_const", const=flag, dest="allowed", default=[], help=text)
     add("--env-file", default="", metavar="FILE", help="a file with the member's ETCD_* variables")
     add("--yes", "-y", action="store_true", help="do not ask for confirmation")
     return parser
@@ -143,7 +139,7 @@ async def _recover(config: NodeConfig, options: argparse.Namespace) -> None:
         await _prepare(config, plan, options, origin)
         if not options.yes and not _confirm():
             raise RecoveryError("nothing has changed. To go ahead, answer yes, or add --yes")
-        outcome = STOPPED_ADVICE
+        outcome = plan.after_interruption
         done = await recovery.carry_out(plan, origin)
     except (asyncio.CancelledError, KeyboardInterrupt):
         if recovery.has_ordered_birth:
@@ -184,6 +180,10 @@ async def _prepare(
         print(f"Rebuild the cluster from the data of {config.name}.")
     for party in plan.others:
         print(f"  {party.name}: {_fate(plan, party)}")
+    listed = {each.name: each.peerURLs for each in plan.states[0].members}
+    for party in plan.parties:
+        if {*listed.get(party.name, party.seat.peerURLs)}.isdisjoint(party.seat.peerURLs):
+            print(f"  {party.name} moves from {listed[party.name][0]} to {party.seat.peerURLs[0]}")
     print("The revision jumps forward and the history is compacted, so that clients reload.")
 
 
@@ -202,20 +202,22 @@ def _comparison(plan: Plan, snapshot: Contents) -> Iterator[str]:
 def _check_snapshot(plan: Plan, snapshot: Contents, options: argparse.Namespace) -> None:
     """These take their own flags, because scripts pass --yes whatever the file is."""
     objections = {}
-    if not plan.is_from_this_cluster(snapshot) and not options.allow_other_cluster:
+    if not plan.is_from_this_cluster(snapshot):
         objections["--allow-other-cluster"] = (
             "The snapshot is from another cluster, or from before this one was founded again"
             f" (its peer URLs were {', '.join(snapshot.past.urls) or 'not recorded'})."
         )
-    if plan.has_auth and not snapshot.has_auth and not options.allow_no_auth:
+    if plan.has_auth and not snapshot.has_auth:
         objections["--allow-no-auth"] = (
-            "The snapshot would turn authentication off, so anyone could read and write every key."
+            "The snapshot turns authentication off, so anyone can read and write every key."
         )
-    if objections:
+    if missing := [flag for flag in objections if flag not in options.allowed]:
         raise RecoveryError(
             f"nothing has changed. {' '.join(objections.values())} If it is the right file, add"
-            f" {' '.join(objections)}"
+            f" {' '.join(missing)}"
         )
+    for objection in objections.values():
+        print(objection)
 
 
 def _fate(plan: Plan, party: Party) -> str:
@@ -251,6 +253,8 @@ async def _local_file(config: NodeConfig, snapshot: str, origin: int) -> AsyncIt
 
 
 def _read(path: str, name: str) -> Contents:
+    if os.path.isdir(path):
+        raise RestoreError(f"{name} is a directory. `eskerctl backup restore` writes a snapshot")
     found = digests(path)
     if found is None or found[0] != found[1]:
         raise RestoreError(f"{name} is not a complete snapshot: it lacks a valid digest")

@@ -228,7 +228,8 @@ def test_a_cluster_whose_addresses_have_all_changed_says_how_to_recover(filled: 
     assert (
         "member update" not in doctor_finds("member-waiting", *filled, words="recover")["solution"]
     )
-    assert any(recover(member, "--yes").returncode == 0 for member in filled)
+    done = next(run for member in filled if not (run := recover(member, "--yes")).returncode)
+    assert all(f"to {member.peer_url}\n" in done.stdout for member in filled)
     wait_whole(filled)
 
 

@@ -463,7 +463,8 @@ def _count(keys: int) -> str:
 def _next_steps(path: str, result: Restored, restored: int) -> Iterator[str]:
     if not (members := result.members):
         return
-    yield "To run the cluster on it, create a new data directory for each member:"
+    yield f"If the members run esker, run `esker recover --snapshot {path}` with the flags of one."
+    yield "Otherwise, create a new data directory for each member:"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
     for each in members:
         words = ["eskerctl", "snapshot", "restore", path, "--name", each.name]
@@ -474,7 +475,6 @@ def _next_steps(path: str, result: Restored, restored: int) -> Iterator[str]:
         yield "  " + shlex.join(words)
     yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
     yield "When you switch over, stop all members, and start each with its new --data-dir."
-    yield f"Or, if they run esker, leave them running, and use `esker recover --snapshot {path}`."
     yield "Afterwards, `backup verify` says how to delete the history that you have left behind."
 
 
