@@ -62,8 +62,11 @@ class _GreenletExecutor(ThreadPoolExecutor):
                     future.set_result(function(*args, **kwargs))
                 except Exception as error:
                     future.set_exception(error)
+                # Python 3.14 does not wake a loop for a future that is completed on its thread.
+                loop.call_soon_threadsafe(lambda: None)
 
         future: Future[Any] = Future()
+        loop = asyncio.get_running_loop()
         _gevent().spawn(run)
         return future
 
