@@ -26,7 +26,7 @@ from pathlib import Path
 from random import Random, SystemRandom
 from typing import NamedTuple
 
-from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS
+from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, REPAIR_SEEDS
 
 ROOT = Path(__file__).parents[1]
 REPORTS = "build/explore"
@@ -72,6 +72,7 @@ KINDS: dict[str, Command] = {
     "simulation": partial(simulation, 0, 10),
     "repairs": partial(simulation, REPAIR_SEEDS, 60),
     "operator": partial(simulation, OPERATOR_SEEDS, 40),
+    "recipes": partial(simulation, RECIPE_SEEDS, 5),
     "hypothesis": hypothesis,
     "chaos": chaos,
     "fuzzer": fuzzer,

@@ -28,7 +28,6 @@ def main() -> int:
         seed=arguments.seed,
         rate=arguments.rate,
         namespaces=arguments.namespaces,
-        recipes=arguments.recipes,
         only=tuple(arguments.only.split(",")) if arguments.only else (),
     )
     root = Path(tempfile.mkdtemp(prefix="esker-chaos-"))
@@ -58,7 +57,6 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, help="of schedule and load; drawn if not given")
     parser.add_argument("--rate", type=float, default=120.0, help="operations per second (120)")
     parser.add_argument("--only", default="", help="names of faults, comma-separated")
-    parser.add_argument("--recipes", action="store_true", help="load with the client's recipes")
     parser.add_argument("--namespaces", action="store_true", help="drop packets (root only)")
     parser.add_argument("--report", type=Path, default=Path("build/chaos"), help="folder")
     parser.add_argument("--judge", type=Path, help="a history.jsonl to judge again, instead")

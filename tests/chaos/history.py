@@ -124,14 +124,13 @@ class FinalState:
 
 @dataclass
 class History:
-    """The whole history. Any thread may call `add`. `recipes.checks` describes the `notes`."""
+    """The whole history. Any thread may call `add`."""
 
     operations: list[Operation] = field(default_factory=list)
     watches: list[WatchLog] = field(default_factory=list)
     leases: list[LeaseLog] = field(default_factory=list)
     final_states: list[FinalState] = field(default_factory=list)
     locks: list[LockLog] = field(default_factory=list)
-    notes: list[list[Any]] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(
@@ -158,8 +157,6 @@ class History:
                 for item in items:
                     row = {name: _plain(getattr(item, name)) for name in item.__slots__}
                     file.write(json.dumps({"kind": kind, **row}) + "\n")
-            for words in self.notes:
-                file.write(json.dumps({"kind": "note", "words": words}) + "\n")
 
     @classmethod
     def load(cls, path: Path) -> History:
@@ -179,8 +176,6 @@ class History:
                     history.locks.append(LockLog(**row))
                 case "final_state":
                     history.final_states.append(_final_state(row))
-                case "note":
-                    history.notes.append(row["words"])
         return history
 
 

@@ -27,7 +27,6 @@ from tests.chaos.history import FinalState, History, now
 from tests.chaos.load import LEASE_TTL_SECONDS, Load
 from tests.chaos.model import Row
 from tests.chaos.namespaces import NoNamespaces
-from tests.chaos.recipes.load import RecipeLoad
 from tests.chaos.report import Injected, Report
 from tests.chaos.verdict import LEASED, judge
 from tests.cluster.client import NO_RESPONSE, ApiError, Client
@@ -51,7 +50,6 @@ class Settings:
     hold_seconds: tuple[float, float] = (1.0, 5.0)
     only: tuple[str, ...] = ()
     namespaces: bool = False
-    recipes: bool = False
 
 
 def run(settings: Settings, root: Path) -> tuple[Report, History]:
@@ -64,10 +62,7 @@ def run(settings: Settings, root: Path) -> tuple[Report, History]:
     try:
         arena.start()
         addresses, seed = arena.addresses(), settings.seed
-        if settings.recipes:
-            load: Load = RecipeLoad(addresses, history, seed=seed, root=root)
-        else:
-            load = Load(addresses, history, seed=seed, writers=settings.writers, rate=settings.rate)
+        load = Load(addresses, history, seed=seed, writers=settings.writers, rate=settings.rate)
         arena.watched_revision = load.watched_revision
         load.start()
         try:

@@ -10,8 +10,6 @@ import pytest
 
 from tests.chaos import disks
 from tests.chaos.arena import Arena
-from tests.chaos.history import History
-from tests.chaos.recipes.checks import PROGRESS
 from tests.chaos.report import recoveries
 from tests.chaos.run import Settings, run
 from tests.chaos.verdict import judge
@@ -21,15 +19,6 @@ from tests.cluster.harness import wait_until
 pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 
 NEAR = ("kill-leader", "kill-all", "isolate-leader", "mute-leader", "bridge", "replace-member")
-HITS = (
-    "replicas killed",
-    "replicas frozen",
-    "leases revoked",
-    "mirror reloads",
-    "permit writes beside an older holder",
-    "jobs delivered again",
-    "jobs dead",
-)
 
 
 @pytest.mark.gate
@@ -52,19 +41,6 @@ def test_a_short_run_is_legal(tmp_path: Path) -> None:
     forged = next(each for each in history.acknowledged() if each.request.writes)
     forged.revision += 1
     assert judge(history).verdict == "illegal"
-
-
-def test_the_recipes_keep_their_guarantees(tmp_path: Path) -> None:
-    only = ("kill-leader", "kill-one", "pause-leader", "isolate-leader", "isolate-one")
-    settings = Settings(seconds=30, seed=1, hold_seconds=(2, 3), only=only, recipes=True)
-    report, history = run(settings, tmp_path / "members")
-    report.save(tmp_path, history)
-    text = report.text(history)
-    assert report.verdict == "legal", text
-    least = dict.fromkeys(PROGRESS, 20) | dict.fromkeys(HITS, 1) | {"terms": 2}
-    assert all(report.findings.checked[name] >= count for name, count in least.items()), text
-    assert len(report.faults) >= 2
-    assert judge(History.load(tmp_path / "history.jsonl")).checked == report.findings.checked
 
 
 @pytest.fixture

@@ -19,7 +19,6 @@ from tests.chaos import linearizability
 from tests.chaos.history import Event, History, LeaseLog, Operation, WatchLog, WatchMessage
 from tests.chaos.linearizability import STEPS_MAX, Call, Judgement, Verdict
 from tests.chaos.model import Changes, Row, groups, run, step, without_revisions
-from tests.chaos.recipes.checks import NAMESPACE, Evidence, violations
 
 SEARCHED = b"e/"
 """Keys that clients use for only one epoch, which keeps their histories short enough to search."""
@@ -69,9 +68,6 @@ def judge(history: History, steps_max: int = STEPS_MAX) -> Findings:
     check_fencing(timeline.writes, findings)
     check_final_states(history, timeline.rows, findings)
     search(history, timeline.effective, findings, steps_max)
-    if history.notes:
-        evidence = Evidence(timeline.events, history.notes, timeline.seen.before, findings.checked)
-        findings.anomalies += itertools.starmap(Anomaly, violations(evidence))
     return findings
 
 
@@ -227,8 +223,8 @@ class Timeline:
             )
 
     def _explain(self, revision: int, events: tuple[Event, ...], causes: _Causes) -> None:
-        """Attribute each remaining event to an unacknowledged write, a lease's end or a recipe."""
-        if all(key.startswith((LOCK + b"/", NAMESPACE)) for key, _, _ in events):
+        """Attribute each remaining event to an unacknowledged write, a lease's end or the lock."""
+        if all(key.startswith(LOCK + b"/") for key, _, _ in events):
             return
         if all(row is None and key in causes.leased for key, row, _ in events):
             return

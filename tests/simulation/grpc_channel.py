@@ -106,7 +106,7 @@ class Connection:
         self._random = random
         self._http2 = GrpcClient(_WINDOW_BYTES)
         self._receivers: dict[int, Receiver] = {}
-        self._member_end = _MemberEnd(self)
+        self._member_end = MemberEnd(self)
         self._accepted = self._closed = False
         self._arrivals = {True: 0.0, False: 0.0}
 
@@ -189,13 +189,13 @@ class Connection:
             each(End(stream, UNAVAILABLE, _CLOSED, refused))
 
 
-class _MemberEnd(asyncio.Transport):
+class MemberEnd(asyncio.Transport):
     """The member's end of a connection. Its methods run in the member's process.
 
     `_unread` buffers the data that arrives while reading is paused.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Any) -> None:
         super().__init__()
         self._connection = connection
         self._protocol: Any = None

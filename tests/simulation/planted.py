@@ -32,17 +32,19 @@ from tests.simulation import (
     planted_grpc,
     planted_permissions,
     planted_quotas,
+    planted_recipes,
     planted_repairs,
 )
 from tests.simulation.planted_bugs import Bug, Change
 from tests.simulation.simulator import NoEnd, replay_hint, run_bounded
-from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS, draw
+from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, REPAIR_SEEDS, draw
 
 BUGS: dict[str, Bug] = {
     **planted_bugs.BUGS,
     **planted_permissions.BUGS,
     **planted_grpc.BUGS,
     **planted_quotas.BUGS,
+    **planted_recipes.BUGS,
     **planted_repairs.BUGS,
 }
 
@@ -122,7 +124,8 @@ def _wrong_code(change: Change) -> CodeType:
 
 def seeds_for(bug: Bug, first: int) -> Iterator[int]:
     """The seeds from `first` on whose runs have what the bug needs."""
-    if base := {"repairs": REPAIR_SEEDS, "operator": OPERATOR_SEEDS}.get(bug.needs):
+    bases = {"repairs": REPAIR_SEEDS, "operator": OPERATOR_SEEDS, "recipes": RECIPE_SEEDS}
+    if base := bases.get(bug.needs):
         return itertools.count(max(first, base + first % REPAIR_SEEDS))
     return (
         seed

@@ -21,8 +21,8 @@ class Bug(NamedTuple):
     """A planted bug.
 
     `like` points to a similar bug reported in another system. `needs` names a field of
-    `swarm.Options` that a run needs in order to expose the bug, or is "repairs" or "operator"
-    for the runs of that kind.
+    `swarm.Options` that a run needs in order to expose the bug, or is "repairs", "operator" or
+    "recipes" for the runs of that kind.
     """
 
     name: str

@@ -48,9 +48,10 @@ from tests.simulation.journal import Journal
 from tests.simulation.keeper import Keeper
 from tests.simulation.moves import OperatorRun
 from tests.simulation.nemesis import Nemesis
+from tests.simulation.recipes.run import RecipeRun
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_loop import Life, SimLoop
-from tests.simulation.swarm import OPERATOR_SEEDS, Options, draw
+from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, Options, draw
 from tests.simulation.watchdog import Watchdog
 from tests.simulation.watching import Listener, Watcher
 from tests.simulation.workload import KvClient, LeaseClient, Locker
@@ -430,9 +431,13 @@ def run(seed: int, seconds: float = SECONDS, tell: Callable[[str], None] | None 
     """Run one seed. Failures are returned in the report, not raised."""
     report = Report(seed)
     started = time.process_time()
-    simulation = (
-        OperatorRun(seed, tell) if seed >= OPERATOR_SEEDS else Simulation(seed, seconds, tell)
-    )
+    simulation: RecipeRun | OperatorRun | Simulation
+    if seed >= RECIPE_SEEDS:
+        simulation = RecipeRun(seed, tell)
+    elif seed >= OPERATOR_SEEDS:
+        simulation = OperatorRun(seed, tell)
+    else:
+        simulation = Simulation(seed, seconds, tell)
     try:
         simulation.run()
     except Violation as violation:

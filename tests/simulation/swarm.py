@@ -43,6 +43,8 @@ REPAIR_SEEDS = 1_000_000_000
 """Seeds from here on are light runs about self-repair: few requests, slow ticks, much damage."""
 OPERATOR_SEEDS = 2_000_000_000
 """Seeds from here on are runs of `operating.py`, which need none of these options."""
+RECIPE_SEEDS = 3_000_000_000
+"""Seeds from here on are runs of the real client, in `recipes/`, which need none either."""
 
 
 @dataclass

@@ -14,7 +14,7 @@ import pytest
 
 from tests.simulation import simulator
 from tests.simulation.sim_loop import SimLoop
-from tests.simulation.swarm import OPERATOR_SEEDS, REPAIR_SEEDS
+from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, REPAIR_SEEDS
 
 
 @cache
@@ -55,7 +55,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 @pytest.mark.gate
 @pytest.mark.parametrize(
-    "seed", [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (26, 45))]
+    "seed", [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (26, 45, RECIPE_SEEDS))]
 )
 def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
     """A run must not depend on hash order or on object addresses."""
@@ -97,3 +97,9 @@ def test_fixed_seed(seed: int) -> None:
 @pytest.mark.parametrize("seed", in_two_tiers(range(20, 40)))
 def test_fixed_light_seed(base: int, seed: int) -> None:
     check_seed(base + seed)
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("seed", in_two_tiers(range(6)))
+def test_fixed_recipe_seed(seed: int) -> None:
+    check_seed(RECIPE_SEEDS + seed)

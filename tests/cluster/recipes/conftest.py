@@ -1,4 +1,4 @@
-"""The recipes run against one member, esker's or etcd's. tests/chaos has them under real faults."""
+"""The recipes run against one member, esker's or etcd's. The simulation has them under faults."""
 
 from __future__ import annotations
 

@@ -24,18 +24,19 @@ CONSTANT = b"constant"
 """The value of a flag that never changes. A mirror decodes it again only if it reloads."""
 PERMITS = 2
 ATTEMPTS = 2
-PROGRESS = ("snapshots", "updates ok", "adds ok", "permit writes", "jobs done", "ticks")
+PROGRESS = ("snapshots", "ticks")
+"""What every run has, whichever steps it draws."""
 
 Rows = dict[str, Row]
 
 
 @dataclass
 class Evidence:
-    """`seen_before(time)` is the highest revision that any client had seen by then."""
+    """`seen_before(time)` is the highest revision that had been applied by then."""
 
     events: Mapping[int, Sequence[Event]]
     notes: Sequence[Sequence[Any]]
-    seen_before: Callable[[int], int]
+    seen_before: Callable[[float], int]
     counts: Counter[str] = field(default_factory=Counter)
 
     def noted(self, kind: str) -> list[Sequence[Any]]:
@@ -138,6 +139,16 @@ def check_semaphore(evidence: Evidence) -> Iterator[str]:
                 yield f"{write.value!r} wrote at {revision}, when the holders were {holders}"
 
 
+def check_claims(evidence: Evidence) -> Iterator[str]:
+    """A lease that is passed on must not keep an earlier claim alive. A claim is named after it."""
+    for revision, rows, changes in evidence.replay("mutex/", "permits/", "leader/"):
+        keys = [key for key, row in (rows | changes).items() if row]
+        evidence.counts["claims"] += any(changes.values())
+        for lease, count in Counter(key.rpartition("/")[2] for key in keys).items():
+            if count > 1:
+                yield f"the lease {lease} has {count} claims at {revision}"
+
+
 def check_queue(evidence: Evidence) -> Iterator[str]:
     places: dict[str, str] = {}
     puts: Counter[str] = Counter()
@@ -187,6 +198,14 @@ def check_ticks(evidence: Evidence) -> Iterator[str]:
 def violations(evidence: Evidence) -> Iterator[tuple[str, str]]:
     """Yield the recipe and the text of each violation. A recipe that never worked is one too."""
     evidence.counts.update(name for (name,) in evidence.noted("event"))
-    for check in (check_mirror, check_update, check_add, check_semaphore, check_queue, check_ticks):
+    for check in (
+        check_mirror,
+        check_update,
+        check_add,
+        check_semaphore,
+        check_claims,
+        check_queue,
+        check_ticks,
+    ):
         yield from ((check.__name__.removeprefix("check_"), text) for text in check(evidence))
     yield from (("idle", f"no {name}") for name in PROGRESS if not evidence.counts[name])

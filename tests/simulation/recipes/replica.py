@@ -1,105 +1,101 @@
-"""A program that uses every recipe at once. Its arguments are a name, its home, and all endpoints.
+"""A program that uses every recipe at once, and notes everything that one tells it.
 
-It prints a line of JSON for everything that a recipe tells it. When its input ends, it waits for
-the schedule and its mirrors to catch up, and drains the queue. It exits with an error if they do
-not, or if anything cancels it.
+At the end, it waits for the schedule and its mirrors to catch up, and drains the queue.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import json
-import logging
-import os
-import random
-import sys
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from random import Random
 
 import esker
 from esker.client import Error, Job, Lock, Mirror, OutcomeUnknown, op
-from tests.chaos.recipes.checks import ATTEMPTS, CONSTANT, NAMESPACE, PERMITS, epoch_of
+from esker.client.runtime import seams
+from tests.simulation.recipes.checks import ATTEMPTS, CONSTANT, NAMESPACE, PERMITS, epoch_of
 
 TTL = 2
 """Shorter than many faults and freezes."""
 OPTIONS = {"namespace": NAMESPACE, "timeout": 1.0, "retry_timeout": 1.5, "fail_fast": False}
 """The client gives up during some faults, so its word on the outcome is checked too."""
 TICK_SECONDS = 0.2
-ENDING_SECONDS = 40.0
+STEPS = ("update", "add", "enter", "dash", "produce")
+"""A run repeats some of these, and either `flip` or `blink`."""
 
 
 class Failed(Exception):
     """An attempt at a job fails on purpose."""
 
 
-def note(*words: object) -> None:
-    """One write per line, so that a kill loses nothing."""
-    os.write(1, json.dumps(words).encode() + b"\n")
-
-
 class Replica:
-    def __init__(self, name: str, home: str, urls: list[str]) -> None:
-        self.name, self.chance = name, random.Random(name)
+    def __init__(
+        self, name: str, home: str, urls: list[str], chance: Random, note: Callable[..., None]
+    ) -> None:
+        self.name, self.chance, self.note = name, chance, note
         self.kv = esker.connect(urls, **OPTIONS)
         self.pinned = esker.connect(home, **OPTIONS)
         """It cannot fail over, so it loses its locks, and compactions overtake its mirror."""
         self.queues = [self.kv.queue("jobs"), self.pinned.queue("jobs")]
-        self.tokens = (f"{name}:{n}@{time.monotonic() // 1:.0f}" for n in itertools.count())
+        self.tokens = (f"{name}:{n}@{seams.clock.monotonic() // 1:.0f}" for n in itertools.count())
         """Each is unique, and ends with the epoch whose list and counter its call uses."""
-        self.is_over = False
+        self.is_over = asyncio.Event()
+        self.awaited = "the end"
 
-    async def run(self) -> None:
+    async def run(self, steps: list[str]) -> None:
         patient = self.kv.with_options(retry_timeout=None)
         async with self.kv, self.pinned, asyncio.TaskGroup() as tasks:
             mirrors = [tasks.create_task(self.follow(each)) for each in (self.kv, self.pinned)]
             consumers = [tasks.create_task(self.consume(each)) for each in self.queues]
             async with self.kv.leading("leader", self.name, self.schedule, ttl=TTL):
-                steps = [self.flip, self.produce, *[self.update, self.add, self.enter] * 2]
-                loops = [tasks.create_task(self.repeat(step)) for step in steps]
-                await asyncio.to_thread(sys.stdin.read)
-                self.is_over = True
-                asyncio.get_running_loop().call_later(ENDING_SECONDS, self.give_up)
+                loops = [tasks.create_task(self.repeat(getattr(self, each))) for each in steps * 2]
+                await self.is_over.wait()
+                self.awaited = "its calls"
                 await asyncio.wait(loops)
-                due = time.time() // TICK_SECONDS
+                self.awaited = "a tick"
+                due = seams.clock.time() // TICK_SECONDS
                 async with patient.mirror("tick", prefix=False) as ticks:
                     async for now in ticks.changes():
                         if now and int(now["tick"].split()[0]) >= due:
                             break
+            self.awaited = "its mirrors"
             await patient.txn(then=[op.put(f"flags/end-{self.name}", "")], idempotent=True)
             await asyncio.wait(mirrors)
+            self.awaited = "an empty queue"
             while await patient.queue("jobs").count():  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
             for consumer in consumers:
                 consumer.cancel()
-
-    def give_up(self) -> None:
-        for task in asyncio.all_tasks():
-            task.print_stack(file=sys.stderr)
-        sys.exit("after healing, a recipe has not caught up")
+        self.awaited = ""
 
     async def repeat(self, step: Callable[[], Awaitable[None]]) -> None:
-        while not self.is_over:
+        while not self.is_over.is_set():
             with suppress(Error):
                 await step()
             await asyncio.sleep(self.chance.uniform(0, 0.3))
 
     async def call(self, kind: str, start: Callable[[str], Awaitable[int | None]]) -> None:
         """Note a call before it starts, and again if its outcome is known. Some are interrupted."""
-        note(kind, token := next(self.tokens), "unknown", None)
+        self.note(kind, token := next(self.tokens), "unknown", None)
         try:
             async with asyncio.timeout(self.chance.choice([0.005, *[None] * 9])):
-                note(kind, token, "ok", await start(token))
+                self.note(kind, token, "ok", await start(token))
         except (OutcomeUnknown, TimeoutError):
             pass
         except Error:
-            note(kind, token, "rejected", None)
+            self.note(kind, token, "rejected", None)
 
     async def flip(self) -> None:
         one, two, three = (f"flags/{each}" for each in self.chance.sample(range(6), 3))
         value = next(self.tokens)
         await self.kv.txn(then=[op.put(one, value), op.delete(two), op.put(three, value)])
+
+    async def blink(self) -> None:
+        """Leave the flags as they were."""
+        await self.kv.put(key := f"flags/{next(self.tokens)}", "")
+        await self.kv.delete(key)
+        await asyncio.sleep(self.chance.uniform(0, 2))
 
     async def follow(self, kv: esker.client.Client) -> None:
         """Note snapshots, until the mirror has this replica's last write and knows it is fresh."""
@@ -107,13 +103,13 @@ class Replica:
 
         def decode(value: bytes) -> str:
             if value == CONSTANT and next(loads):
-                note("event", "mirror reloads")
+                self.note("event", "mirror reloads")
             return value.decode()
 
         def look(mirror: Mirror[str]) -> None:
-            current_at = int((time.monotonic() - mirror.age) * 1e9)
+            current_at = seams.clock.monotonic() - mirror.age
             snapshot = mirror.snapshot()
-            note("snapshot", name, snapshot.revision, current_at, snapshot)
+            self.note("snapshot", name, snapshot.revision, current_at, snapshot)
 
         patient = kv.with_options(retry_timeout=None)
         async with patient.mirror("flags/", prefix=True, decode=decode) as mirror:
@@ -142,8 +138,14 @@ class Replica:
                 await kv.put("holder", lock.key)
                 await asyncio.sleep(self.chance.uniform(0, 0.1))
 
+    async def dash(self) -> None:
+        """Take short locks in a row, which pass their lease on."""
+        for _ in range(3):
+            async with self.kv.lock(f"mutex/{self.chance.randrange(9)}", ttl=3 * TTL, wait=1):
+                await asyncio.sleep(self.chance.uniform(0, 0.1))
+
     async def produce(self) -> None:
-        """A burst is more than the members allow in one transaction."""
+        """A burst shares transactions."""
 
         def put(token: str) -> Awaitable[None]:
             return self.queues[0].put(token, id=self.chance.choice([token, None]))
@@ -160,7 +162,7 @@ class Replica:
                     await self.work(kv, job)
 
     async def work(self, kv: esker.client.Client, job: Job) -> None:
-        note("delivery", job.value.decode(), job.attempt)
+        self.note("delivery", job.value.decode(), job.attempt)
         signature = b"%b %d" % (job.value, job.attempt)
         job.on_done(op.put("done", signature))
         await kv.put("worked", signature)
@@ -172,8 +174,3 @@ class Replica:
         async for tick in lock.ticks("clock", every=TICK_SECONDS, missed="all"):
             number = round(tick.time.timestamp() / TICK_SECONDS)
             await tick.commit(op.put("tick", b"%d %b" % (number, lock.key)))
-
-
-if __name__ == "__main__":
-    logging.basicConfig(format="%(asctime)s %(message)s")
-    asyncio.run(Replica(sys.argv[1], sys.argv[2], sys.argv[3:]).run())

@@ -6,7 +6,7 @@ import pytest
 
 from tests.chaos.history import Event
 from tests.chaos.model import Row
-from tests.chaos.recipes.checks import NAMESPACE, Evidence, violations
+from tests.simulation.recipes.checks import NAMESPACE, Evidence, violations
 
 FINISH = {"jobs/lock:p": None, "jobs/job:p": None, "jobs/attempts:p": None}
 CLAIM = {"jobs/lock:p": "", "jobs/attempts:p": ""}
@@ -26,11 +26,11 @@ REVISIONS = {
     43: {"jobs/lock:p": None},
     45: CLAIM,
     47: FINISH | {"done": "j1 2"},
-    50: {"leader/b": ""},
-    51: {"leader/a": ""},
-    52: {"tick": "7 leader/b"},
-    53: {"leader/b": None},
-    54: {"tick": "8 leader/a"},
+    50: {"leader/y": ""},
+    51: {"leader/x": ""},
+    52: {"tick": "7 leader/y"},
+    53: {"leader/y": None},
+    54: {"tick": "8 leader/x"},
 }
 NOTES = [
     ["snapshot", "m", 11, 11, {"a": "1", "b": "1"}],
@@ -87,9 +87,10 @@ def test_the_history_is_legal():
         ({}, ["delivery", "j1", 3], "queue: attempt 3 at j1 was delivered"),
         ({}, ["delivery", "j1", 2], "queue: attempt 2 at j1 was delivered 2 times"),
         ({48: {"jobs/id:j1": ""}}, None, "queue: the drained queue has left"),
-        ({55: {"tick": "8 leader/a"}}, None, "ticks: tick 8 follows tick 8"),
-        ({55: {"tick": "10 leader/a"}}, None, "ticks: tick 10 follows tick 8"),
-        ({55: {"tick": "9 leader/b"}}, None, "ticks: leader/b committed tick 9"),
+        ({55: {"tick": "8 leader/x"}}, None, "ticks: tick 8 follows tick 8"),
+        ({55: {"tick": "10 leader/x"}}, None, "ticks: tick 10 follows tick 8"),
+        ({55: {"tick": "9 leader/y"}}, None, "ticks: leader/y committed tick 9"),
+        ({36: {"mutex/1/c": ""}}, None, "claims: the lease c has 2 claims"),
         ({52: {}, 54: {}}, None, "idle: no ticks"),
     ],
 )
