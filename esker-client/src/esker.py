@@ -6,7 +6,6 @@ Python prefers a package to a module in the same folder, so the full distributio
 import os
 import sys
 from importlib.machinery import PathFinder
-from importlib.util import module_from_spec
 
 _OWN_FOLDER = os.path.join(os.path.dirname(__file__), "_esker_client")
 
@@ -31,8 +30,12 @@ def _load() -> None:
         if spec and spec.loader and spec.submodule_search_locations:
             if folder == _OWN_FOLDER:
                 sys.meta_path.append(_ServerModules)
-            package = sys.modules[__name__] = module_from_spec(spec)
-            spec.loader.exec_module(package)
+            # This module becomes the package, because other threads may be waiting for it.
+            globals().update(
+                __path__=spec.submodule_search_locations, __package__=__name__, __file__=spec.origin
+            )
+            spec.loader.exec_module(sys.modules[__name__])
+            globals().update(__spec__=spec, __loader__=spec.loader)
             return
     raise ImportError(f"{_OWN_FOLDER} is missing. Install esker-client again")
 

@@ -30,6 +30,8 @@ class Error(Exception):
 
     maybe_applied = False
     """Whether one attempt may have taken effect. The retry policy turns this into a type."""
+    is_displaced = False
+    """Whether the server ended a working connection in good order, before it began this call."""
 
     def __init__(
         self, message: str, code: int | None = None, details: Mapping[str, str] | None = None

@@ -11,6 +11,7 @@ from esker.client.keys import Claim, Lease
 from esker.client.keys.ranges import Range
 from esker.client.keys.watch import Watch
 from esker.client.runtime.background import Runner
+from esker.client.settings import Options
 from esker.client.transport.call import Call
 from esker.protocol.kv import Event, KeyValue
 from esker.protocol.messages import RangeResponse, WatchResponse
@@ -138,6 +139,10 @@ class BlockingClaim(Twin[Claim]):
     @property
     def lease(self) -> BlockingLease:
         return BlockingLease(self._runner, self._inner.lease)
+
+    @property
+    def patience(self) -> Options:
+        return self._inner.patience
 
     check = passing(Claim.check)
     check_if_known = passing(Claim.check_if_known)

@@ -53,7 +53,7 @@ class BlockingMirror(Copy[Value]):
         self._runner.clean_up(self._close)
 
     def reach(self, revision: int) -> None:
-        if self.revision < revision:
+        if self.revision < revision or not self._has_reached(revision):
             self._runner.run(lambda: self._reach(revision))
 
     def changes(self) -> Iterator[View[Value]]:

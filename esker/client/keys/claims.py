@@ -12,6 +12,7 @@ from esker.client.keys.leases import Leases
 from esker.client.keys.sessions import Lease, Session
 from esker.client.keys.watch import Watch
 from esker.client.op import Condition, Data, Operation, TxnResult
+from esker.client.settings import Options
 from esker.client.transport.channel import Channel
 from esker.protocol import rpcs
 from esker.protocol.messages import (
@@ -39,10 +40,12 @@ class Claim:
         reads: The responses to the `reads` of `claim`, with their `revision`.
     """
 
-    def __init__(self, session: Session, key: bytes, revision: int, reads: TxnResult) -> None:
+    def __init__(
+        self, session: Session, key: bytes, revision: int, reads: TxnResult, outer: Sequence[Claim]
+    ) -> None:
         self.key, self.revision, self.reads = key, revision, reads
         self._session, self._channel = session, session.channel
-        self._needs_watch = True
+        self._outer, self._needs_watch = outer, True
         session.clearing = op.txn(when=[self.held], then=[op.delete(key)])
 
     @property
@@ -56,9 +59,21 @@ class Claim:
         """The condition that the claim still exists."""
         return op.create_revision(self.key) == self.revision
 
+    @property
+    def patience(self) -> Options:
+        """The arguments of `with_options` with which calls are retried until the claim is lost."""
+
+        def on_retry(error: errors.Error) -> None:
+            self._channel.settings.on_retry(error)
+            self.check_if_known()
+
+        return {"retry_timeout": None, "on_retry": on_retry}
+
     def check(self) -> None:
         """Raise LockLost if the claim is no longer safe to rely on; see `Lease.check`."""
         self._session.check()
+        if self._session.clearing is None:
+            raise self._session.lost(f"the key {self.key!r} was released")
 
     def check_if_known(self) -> None:
         """Like `check`, but pass in a forked child, whose writes only the cluster can check."""
@@ -88,8 +103,8 @@ class Claim:
         """Delete the key and execute `operations`, in one fenced transaction, exactly once."""
         self._needs_watch = False
         self._session.stop_monitor(self._until_deleted)
-        claims = list(dict.fromkeys([self, *fence.claims_of(self._channel.pool)]))
-        channel = self._channel.with_options(retry_timeout=None)  # The lease bounds the retries.
+        claims = list(dict.fromkeys([self, *self._outer, *fence.claims_of(self._channel.pool)]))
+        channel = self._channel.with_options(**self.patience)
         request = op.txn(then=[op.delete(self.key), *operations])
         await receipts.commit(self._session.leases, channel, claims, request)
         self._session.clearing = None
@@ -127,7 +142,10 @@ class Terms(NamedTuple):
 
 
 @asynccontextmanager
-async def hold_claim(leases: Leases, channel: Channel, terms: Terms) -> AsyncIterator[Claim]:
+async def hold_claim(
+    leases: Leases, channel: Channel, terms: Terms, outer: Sequence[Claim]
+) -> AsyncIterator[Claim]:
+    """`outer` has the fences of the view that takes the claim."""
     while True:
         spare = leases.take_spare(channel, terms.ttl)
         grant = spare or await leases.grant(channel, terms.ttl)
@@ -135,7 +153,7 @@ async def hold_claim(leases: Leases, channel: Channel, terms: Terms) -> AsyncIte
         session.is_reusable, session.exit_seconds = True, _WITHDRAW_SECONDS
         async with session.block():
             try:
-                claim = await _create(session, terms)
+                claim = await _create(session, terms, outer)
             except errors.LeaseNotFound:
                 if spare is None:
                     raise
@@ -148,7 +166,7 @@ async def hold_claim(leases: Leases, channel: Channel, terms: Terms) -> AsyncIte
         raise errors.LockBusy(f"the key {terms.key!r} exists, or a condition does not hold")
 
 
-async def _create(session: Session, terms: Terms) -> Claim | None:
+async def _create(session: Session, terms: Terms, outer: Sequence[Claim]) -> Claim | None:
     """Write the key, unless it exists. So a repeated attempt has no effect."""
     lease = session.grant
     key = b"%b%x" % (terms.key, lease.id) if terms.unique else terms.key
@@ -165,7 +183,7 @@ async def _create(session: Session, terms: Terms) -> Claim | None:
     else:
         return None
     reads = TxnResult(result.revision, True, result.responses[skipped:])
-    return Claim(session, key, revision, reads)
+    return Claim(session, key, revision, reads, outer)
 
 
 async def _send(session: Session, request: TxnRequest) -> TxnResult:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, cast, get_args
@@ -52,7 +52,7 @@ class KeyClient:
     def __init__(self, settings: Settings, endpoints: Sequence[str] | None = None) -> None:
         self._channel = Channel(settings, endpoints)
         self._leases = PerProcess(Leases)
-        self._fences: Sequence[Claim] | None = None
+        self._fences: tuple[Claim, ...] = ()
 
     async def __aenter__(self) -> Self:
         return self
@@ -116,18 +116,23 @@ class KeyClient:
 
     def fenced_by(self, *claims: Claim) -> Self:
         """Return a view whose writes and transactions are executed only while all `claims` exist,
-        whichever blocks the caller is in. Otherwise they raise LockLost.
+        and otherwise raise LockLost. Its writes also keep the fences that they would have anyway.
         """
-        return self._view(self._channel, claims)
+        return self._view(self._channel, (*self._fences, *claims))
 
     @property
     def fences(self) -> Sequence[Claim]:
         """The claims that the caller's writes through this client depend on."""
-        if self._fences is not None:
-            return self._fences
-        return cast(list[Claim], fence.claims_of(self._channel.pool))
+        of_blocks = cast(list[Claim], fence.claims_of(self._channel.pool))
+        return list(dict.fromkeys((*self._fences, *of_blocks))) if self._fences else of_blocks
 
-    def _view(self, channel: Channel, fences: Sequence[Claim] | None) -> Self:
+    @property
+    def view_key(self) -> Hashable:
+        """Equal for two views of a client if one can send the other's requests, as in a batch."""
+        channel = self._channel
+        return channel.endpoints, channel.timeout, channel.settings.retry_timeout, self._fences
+
+    def _view(self, channel: Channel, fences: tuple[Claim, ...]) -> Self:
         view = object.__new__(type(self))  # `copy` takes several times as long.
         vars(view).update(vars(self), _channel=channel, _fences=fences)
         return view
@@ -167,7 +172,7 @@ class KeyClient:
     def _fences_of(self, rpc: Rpc[Any, Any], request: object) -> Sequence[Claim]:
         if rpc not in fence.WRITES or not isinstance(request, rpc.request):
             return ()
-        return self.fences if self._fences or not is_read(rpc, request) else ()
+        return self._fences if is_read(rpc, request) else self.fences
 
     async def open(
         self, rpc: Rpc[Request, Response], request: Request | None = None
@@ -400,7 +405,7 @@ class KeyClient:
             LockLost: The claim was lost. The block is canceled at its current `await`.
         """
         terms = Terms(to_bytes(key), to_bytes(value), ttl, unique, when, then, reads, lost)
-        return hold_claim(self._leases.get(), self._channel, terms)
+        return hold_claim(self._leases.get(), self._channel, terms, self._fences)
 
 
 def _many(key: Data, end: Data | None, prefix: bool) -> RangeRequest:

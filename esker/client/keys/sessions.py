@@ -49,7 +49,7 @@ class Session:
         self, leases: Leases, channel: Channel, grant: Grant, lost: type[LeaseLost]
     ) -> None:
         self.grant, self.home = grant, Home()
-        self.leases, self.channel, self._lost = leases, channel, lost
+        self.leases, self.channel, self.lost = leases, channel, lost
         self._block_task = asyncio.current_task()
         self._renewed_at = grant.sent_at
         self._monitors: dict[Monitor, asyncio.TimerHandle | asyncio.Task[None]] = {}
@@ -96,12 +96,12 @@ class Session:
 
     def check(self) -> None:
         if self.home.is_inherited:
-            raise self._lost(f"lease {self.grant.id:x} belongs to the parent process")
+            raise self.lost(f"lease {self.grant.id:x} belongs to the parent process")
         if self.reason or self._seconds_left <= 0:
             raise self.error() from self._cause
 
     def error(self) -> LeaseLost:
-        return self._lost(f"lease {self.grant.id:x} was lost: {self.reason or _LATE}")
+        return self.lost(f"lease {self.grant.id:x} was lost: {self.reason or _LATE}")
 
     async def wait(self) -> None:
         self.check()

@@ -38,7 +38,7 @@ class Sender(Protocol[Item]):
 
 
 class Batcher(Generic[Item]):
-    """Batches the calls that have the same name, endpoints and timeouts."""
+    """Batches the calls that have the same name and `view_key`."""
 
     def __init__(self, new_sender: Callable[[KeyClient, bytes], Sender[Item]]) -> None:
         self._new_sender = new_sender
@@ -47,7 +47,7 @@ class Batcher(Generic[Item]):
     async def submit(self, kv: KeyClient, name: bytes, item: Item) -> Any:
         """Return the result that the sender gives to `item`."""
         lanes = self._lanes.get()
-        topic = name, kv.endpoints, kv.settings.timeout, kv.settings.retry_timeout
+        topic = name, kv.view_key
         if topic not in lanes:
             lanes[topic] = _Lane(self._new_sender(kv, name), on_idle=partial(lanes.pop, topic))
         return await lanes[topic].add(item, kv.fences)
@@ -93,9 +93,8 @@ class _Lane(Generic[Item]):
                 await self._send_or_split(batch[:half])
                 await self._send_or_split(batch[half:])
                 return
-            if isinstance(
-                error, Unavailable
-            ):  # Otherwise each batch would wait out its own retries.
+            if isinstance(error, Unavailable):
+                # Otherwise each batch would wait out its own retries.
                 batch += self._waiting
                 self._waiting.clear()
             for entry in batch:

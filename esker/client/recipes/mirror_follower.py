@@ -19,7 +19,7 @@ from typing import Generic, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from esker.client import op
-from esker.client.errors import Compacted, Error
+from esker.client.errors import Compacted, Error, Restored
 from esker.client.keys import KeyClient, Watch
 from esker.client.recipes.mirror_content import Content, Gone, Undecodable
 from esker.client.runtime import seams
@@ -61,6 +61,16 @@ class Follower(Generic[Value]):
         self._compare_at = 0.0
         self._is_awaited = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._watch: Watch | None = None
+
+    def has_reached(self, revision: int) -> bool:
+        """After a restore, the content's revision says nothing until it has been reloaded."""
+        try:
+            if self._watch is not None:
+                self._watch.check()
+        except Restored:
+            return False
+        return self._content.revision >= revision
 
     def start(self, watch: Watch | None) -> None:
         """Follow from the watch that `load` has returned, or else load first."""
@@ -90,7 +100,9 @@ class Follower(Generic[Value]):
         gone = dict.fromkeys((*content.values, *content.errors), Gone.DELETED)
         content.confirmed_at, self._goal = asked_at, (0, 0.0)
         content.apply(gone | found, pairs.revision)
-        return kv.watch(self._keys.key, self._keys.range_end, start_revision=pairs.revision + 1)
+        keys = self._keys
+        self._watch = kv.watch(keys.key, keys.range_end, start_revision=pairs.revision + 1)
+        return self._watch
 
     async def _follow(self, watch: Watch | None) -> None:
         patient = self._kv.with_options(retry_timeout=None)

@@ -139,10 +139,13 @@ class Copy(Mapping[str, Value]):
         finally:
             del self._content.observers[observer]
 
+    def _has_reached(self, revision: int) -> bool:
+        return self._followers[-1].has_reached(revision)
+
     async def _reach(self, revision: int) -> None:
         pause = _REACH_SECONDS
         with self._observing() as changed:
-            while self._content.revision < revision:
+            while not self._has_reached(revision):
                 if self._content.is_closed:
                     raise Error("the mirror is closed")
                 changed.clear()
@@ -178,7 +181,7 @@ class Mirror(Copy[Value]):
 
     async def reach(self, revision: int) -> None:
         """Wait until the mirror has all changes up to `revision`, such as that of a write."""
-        if self.revision < revision:
+        if self.revision < revision or not self._has_reached(revision):
             await self._reach(revision)
 
     def changes(self) -> AsyncIterator[View[Value]]:

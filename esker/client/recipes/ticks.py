@@ -36,8 +36,8 @@ class _Commit:
 
     async def send(self, operations: Sequence[op.Operation] = ()) -> bool:
         self.is_attempted = True
-        key, fences = self.position.key, dict.fromkeys([self.claim, *self.kv.fences])
-        result = await self.kv.fenced_by(*fences).txn_once(
+        key = self.position.key
+        result = await self.kv.fenced_by(self.claim).txn_once(
             when=[op.mod_revision(key) == self.position.mod_revision],
             then=[op.put(key, self.due.isoformat()), *operations],
         )
@@ -83,7 +83,7 @@ def ticks(
     if missed not in get_args(Missed):
         raise ValueError(f"`missed` must be 'latest' or 'all', not {missed!r}")
     period, origin = timedelta(seconds=every), _EPOCH + timedelta(seconds=offset % every)
-    kv = kv.with_options(retry_timeout=None)  # The lock's lease bounds the retries.
+    kv = kv.with_options(**claim.patience)
 
     def now() -> datetime:
         return _EPOCH + timedelta(seconds=seams.clock.time())

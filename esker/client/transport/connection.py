@@ -30,7 +30,7 @@ from esker.protocol.http2.frames import ErrorCode, Kind
 from esker.protocol.http2.headers import Fields
 from esker.protocol.http2.sender import NO_TRAILERS
 
-WAITING = "the member is waiting, and serves no clients; its log says why"
+WAITING = "the member is waiting, and serves no clients; `eskerctl doctor` says why"
 """The reason in an Unreachable for a member that does not have its cluster's state."""
 
 PING_SECONDS_MIN = 6.0
@@ -400,9 +400,12 @@ class Connection(asyncio.BufferedProtocol):
             self._goodbye += f"; from now on, it is pinged every {self.ping_seconds:g} s"
             log.warning("%s: %s", self.endpoint, self._goodbye)
         self._is_retired = True  # The streams that end below must not make room for queued ones.
-        for stream in list(self._streams.values()):
-            if stream.id > last_stream_id:
-                stream.end(self.unreachable(self._goodbye or "the member is shutting down"))
+        begun = list(self._streams.values())
+        # The queue comes first, because the end of the last stream closes the connection.
+        for stream in (*self._queue, *(each for each in begun if each.id > last_stream_id)):
+            error = self.unreachable(self._goodbye or "the member is shutting down")
+            error.is_displaced = last_stream_id > 0 and not code
+            stream.end(error)
         self.retire()
 
 

@@ -71,6 +71,9 @@ class Retries:
 
     async def after(self, endpoint: str, error: Error) -> None:
         """Return when the next attempt is due, or raise the error that the call ends with."""
+        if error.is_displaced:  # nginx does this after every 1,000 calls.
+            self._started = seams.clock.monotonic()
+            return
         if self._is_write and error.maybe_applied:
             self._unknown = error
         if self._settings.user and isinstance(error, InvalidToken | LoginRequired):

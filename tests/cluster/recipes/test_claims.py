@@ -92,3 +92,45 @@ async def test_close_inside_a_block_is_not_canceled_by_it(kv, other):
             await kv.close()
             count = await other.count("m/", prefix=True)
     assert count == 0
+
+
+async def test_a_fenced_view_keeps_the_fences_of_its_blocks_and_its_claims(kv, other):
+    await kv.queue("q").put("job")
+    with pytest.raises(client.LockLost):
+        async with kv.claim("c") as claim:
+            view = kv.fenced_by(claim)
+            with pytest.raises(client.LockLost):
+                async with view.lock("m") as lock:
+                    await other.delete(lock.key)
+                    await view.put("stale/lock", "")
+            async with view.queue("q").take() as job:
+                await other.delete(claim.key)
+                job.on_done(op.put("stale/job", ""))
+    assert await other.count("stale/", prefix=True) == 0
+
+
+async def test_a_released_claim_fails_its_check_but_not_its_block(kv):
+    async with kv.lock("m") as lock:
+        await lock.claim.release()
+        with pytest.raises(client.LockLost, match="released"):
+            lock.check()
+
+
+async def test_calls_share_a_batch_only_with_equal_views(kv):
+    impatient = kv.with_options(retry_timeout=0)
+    await kv.get("n")
+    results = await asyncio.gather(
+        impatient.hurried(1e-9).add("n"), impatient.add("n"), return_exceptions=True
+    )
+    assert isinstance(results[1], int)
+
+
+@pytest.mark.usefixtures("own_member")
+def test_an_outage_ends_the_blocking_calls_that_wait_for_as_long_as_the_claim(blocking, member):
+    pool = ThreadPoolExecutor()
+    with pytest.raises(client.LockLost), blocking.lock("m", ttl=2) as lock:
+        tick = next(lock.ticks("a", every=1))
+        member.kill()
+        calls = lock.claim.release, tick.commit, lambda: next(lock.ticks("b", every=1))
+        errors = [each.exception(30) for each in [pool.submit(call) for call in calls]]
+    assert all(isinstance(each, client.LockLost | client.Unavailable) for each in errors)

@@ -7,7 +7,6 @@ import pytest
 from esker import client
 from esker.client import op, rpcs
 from tests.cluster.etcd_programs import REFERENCE, Programs, on_each_server
-from tests.cluster.harness import wait_until
 from tests.cluster.recipes.conftest import eventually
 from tests.cluster.test_client_lifetime import run
 from tests.cluster.test_client_restore import saved
@@ -87,7 +86,8 @@ def test_a_restore_takes_a_mirror_back(blocking, member, server, tmp_path):
     with blocking.mirror("f/", prefix=True) as flags:
         flags.reach(blocking.txn(then=[op.put("f/a", "lost"), op.put("f/b", "lost")]).revision)
         restore()
-        wait_until("the reload", lambda: flags == {"a": b"saved"})
+        flags.reach(blocking.put("elsewhere", "").revision)
+        assert flags == {"a": b"saved"}
 
 
 def test_recipes_work_in_the_child_of_a_fork(member):

@@ -104,6 +104,21 @@ async def test_only_a_refused_stream_is_known_to_have_had_no_effect(code, expect
             await kv.put("a", "b")
 
 
+async def test_a_proxy_may_end_each_connection_after_a_few_calls() -> None:
+    """The calls that it has not begun move to the next connection, which is not a retry."""
+
+    def react(connection: H2Connection, event: object) -> None:
+        if isinstance(event, StreamEnded) and event.stream_id == 5:
+            for stream_id in (1, 3, 5):
+                connection.send_headers(stream_id, [(":status", "200"), *GRPC_7], True)
+        elif isinstance(event, StreamEnded) and event.stream_id == 11:
+            connection.close_connection(last_stream_id=5)
+
+    async with serving(react) as endpoint, connect(endpoint, retry_timeout=0) as kv:
+        errors = await asyncio.gather(*(kv.put("a", "b") for _ in range(6)), return_exceptions=True)
+    assert all(isinstance(each, client.PermissionDenied) for each in errors)
+
+
 async def test_a_refusal_in_place_of_settings_gives_its_reason() -> None:
     async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(go_away(0, ErrorCode.NO_ERROR, "too many client connections"))
