@@ -185,8 +185,9 @@ def _succeeds(flags: Flags, files: Files, cluster: Cluster) -> bool:
     """A cluster that has left all the old addresses is a separate one by now."""
     own, theirs = files.state, cluster.state
     urls = own.urls or flags.urls.union(*flags.peers.values())  # A WAL has no member list.
-    is_beside = bool(theirs.urls & urls) or _list_each_other(flags, cluster)
-    return (own.origin in theirs.past.origins and is_beside) or _has_agreed(files, theirs)
+    return (own.origin in theirs.past.origins and bool(theirs.urls & urls)) or _has_agreed(
+        files, theirs
+    )
 
 
 def _loses_nothing(files: Files, successor: State) -> bool:
@@ -246,8 +247,16 @@ def _is_unusable(flags: Flags, own: State, home: Cluster | None) -> bool:
     lists = [own, home.state] if home else [own]
     if _is_brought_here(flags, own) and any(each.member_at(flags.urls) for each in lists):
         return True
-    is_alone = own.is_lone_voter and bool(own.origin)
-    return is_alone and home is not None and home.state.index > own.position.last_index
+    if not (home and own.is_lone_voter and own.origin) or _are_copies(own, home.state):
+        return False
+    return home.state.index > own.position.last_index
+
+
+def _are_copies(own: State, other: State) -> bool:
+    """Copies of a lone member's files have one origin, but have each begun a log of their own."""
+    is_same = (own.origin, own.member) == (other.origin, other.member)
+    is_alone = own.is_lone_voter and other.is_lone_voter
+    return is_same and is_alone and bool(conflict(own.lineage, other.lineage))
 
 
 def _unusable(flags: Flags, files: Files, heard: Heard, home: Cluster | None) -> Decision:
@@ -446,8 +455,9 @@ def _yields_to(flags: Flags, own: State, other: Cluster) -> bool:
     otherwise the rank is the same from both sides.
     """
     theirs = other.state
-    if theirs.origin in own.past.origins or own.origin in theirs.past.origins:
-        return False
+    is_succession = theirs.origin in own.past.origins or own.origin in theirs.past.origins
+    if is_succession and (own.urls & theirs.urls or not _list_each_other(flags, other)):
+        return False  # The older one is replaced, or they have nothing to do with each other.
     is_related = own.is_kin(theirs) or _list_each_other(flags, other)
     if len(theirs.members) == 1 and not is_related:
         return False  # Two lone members with the default peer URL are no rivals.
@@ -462,10 +472,8 @@ def _yields_to(flags: Flags, own: State, other: Cluster) -> bool:
 
 
 def _yields_to_copy(flags: Flags, own: State, other: Cluster) -> bool:
-    """Copies of a lone member's files have one origin, but have each begun a log of their own."""
     theirs = other.state
-    is_copy = own.is_lone_voter and (own.origin, own.member) == (theirs.origin, theirs.member)
-    if not (is_copy and _list_each_other(flags, other) and conflict(own.lineage, theirs.lineage)):
+    if not (_are_copies(own, theirs) and _list_each_other(flags, other)):
         return False
     return (_rank_as_rival(theirs), theirs.name) > (_rank_as_rival(own), flags.name)
 

@@ -64,6 +64,11 @@ class Party(NamedTuple):
         return state is not None and not (is_damaged(state) or state.etcd) and has_data(state)
 
     @property
+    def is_empty(self) -> bool:
+        state = self.state
+        return state is None or not (self.has_data or state.etcd or state.lineage.index)
+
+    @property
     def is_busy(self) -> bool:
         return isinstance(self.state, Waiting) and self.state.is_busy
 
@@ -128,7 +133,7 @@ class Plan(NamedTuple):
         A damaged member's count too, as far as they can be read.
         """
         own, state = self.states[0], party.state
-        if state is None or not (party.has_data or state.etcd or state.lineage.index):
+        if state is None or party.is_empty:
             return False
         return _is_stranger(own, state) if self.restores else not own.contains(state)
 
@@ -229,15 +234,24 @@ class Recovery:
             members += listed
         for cluster in Heard(list(map(Report, states))).clusters():  # Such as a successor.
             members += _members_in(cluster.state) if cluster.state.origin != own.origin else []
-        members = _relocated(members, [keeper, *peers], listed)
-        others = await self._settled(self._seats([*members, *(p.seat for p in peers)], listed))
+        members, homeless = _relocated(members, keeper, peers, listed, lost)
+        if unnamed := homeless.difference(lost):
+            raise RecoveryError(
+                f"another member has the address of {', '.join(sorted(unnamed))}. Give its new one"
+                " in --initial-cluster. Or make sure that it stays down, and add --lost"
+                f" {','.join(sorted({*lost, *unnamed}))}"
+            )
+        # An empty process with a member's name, but not its address, is a retired machine.
+        names = {member.name for member in members if member.name}
+        extra = [p.seat for p in peers if p.seat.name not in names or not p.is_empty]
+        others = await self._settled(self._seats([*members, *extra], listed))
         others = [
             party._replace(state=None) if party.is_busy and party.seat.name in lost else party
             for party in others
         ]
-        if unknown := sorted({*lost} - {party.name for party in others}):
-            names = ", ".join(party.name for party in others) or "none"
-            raise RecoveryError(f"--lost names {', '.join(unknown)}; the other members are {names}")
+        if unknown := sorted({*lost} - homeless - {party.name for party in others}):
+            rest = ", ".join(party.name for party in others) or "none"
+            raise RecoveryError(f"--lost names {', '.join(unknown)}; the other members are {rest}")
         return Plan(keeper, others, lost, restores)
 
     def _seats(self, members: list[Member], listed: list[Member]) -> list[Member]:
@@ -373,22 +387,44 @@ def _is_stranger(own: Description, other: Description) -> bool:
     return bool(other.origin) and not is_related
 
 
-def _relocated(members: list[Member], present: list[Party], listed: list[Member]) -> list[Member]:
+def _relocated(
+    members: list[Member],
+    keeper: Party,
+    peers: list[Party],
+    listed: list[Member],
+    lost: Collection[str],
+) -> tuple[list[Member], set[str]]:
     """Give members that have moved their new URLs: those at which they respond, or else those in
     the flags. The flags count only if some member has moved, because they may be out of date.
+
+    Also return the names of the members that are left out, because another has taken their address.
     """
-    found: dict[str, list[list[str]]] = {}
-    for party in present:
-        found.setdefault(party.seat.name, []).append(party.seat.peerURLs)
-    found.pop("", None)
-    moved = {
-        each.name: found[each.name][0]
+
+    def found_at(member: Member) -> list[str] | None:
+        """Elsewhere, a name proves nothing: a retired machine may have it too."""
+        named = [each for each in (keeper, *peers) if member.name == each.seat.name]
+        if not member.name or urls_of(each.seat for each in named).intersection(member.peerURLs):
+            return member.peerURLs
+        for each in named:
+            has_id = each.state is not None and each.state.member == member.ID
+            if has_id or each is keeper or member.name in lost:
+                return each.seat.peerURLs
+        return None
+
+    if all(found_at(each) in (None, each.peerURLs) for each in members):
+        return members, set()
+    places = {each.name: urls for each in members if each.name and (urls := found_at(each))}
+    for member in members:
+        for each in (*listed, member):
+            taken = {url for urls in places.values() for url in urls}
+            if member.name == each.name != "" and taken.isdisjoint(each.peerURLs):
+                places.setdefault(member.name, each.peerURLs)
+    placed = [
+        replace(each, peerURLs=urls)
         for each in members
-        if each.name in found and not any({*urls} & {*each.peerURLs} for urls in found[each.name])
-    }
-    if moved:
-        moved |= {each.name: each.peerURLs for each in listed if each.name not in found}
-    return [replace(each, peerURLs=moved.get(each.name, each.peerURLs)) for each in members]
+        if (urls := found_at(each) or places.get(each.name))
+    ]
+    return placed, {each.name for each in members} - {each.name for each in placed}
 
 
 def _members_in(state: State) -> list[Member]:

@@ -223,7 +223,10 @@ class Lookout(Feature):
         async with asyncio.TaskGroup() as tasks:
             for turn in count():
                 own, targets = self._own(), dict(self._disconnected())
-                if not own.has_leader and (member := own.get(own.member)):
+                member = own.get(own.member)
+                if member and (
+                    not own.has_leader or self._flags().urls.isdisjoint(member.peerURLs)
+                ):
                     targets[own.member] = member.peerURLs  # A clone finds its original there.
                 if len(own.voters) == 1 or turn % _ROUNDS_PER_FORMER_PEER == 0:
                     listed = frozenset().union(*self._flags().peers.values())

@@ -225,6 +225,38 @@ async def test_lone_members_that_list_each_other_never_serve_together(
     await site.whole(THREE, winner)
 
 
+@pytest.mark.parametrize("gap", [0, 0.2, 0.4])
+@scenario
+async def test_copies_that_meet_later_leave_one(site: Site, gap: float) -> None:
+    await ran_alone(site, "copied")
+    site.cut("m1", "m2")
+    site.start("m1")
+    await asyncio.sleep(gap)
+    site.start("m2")
+    for _ in range(9):
+        await site.put("m1", "the longer log")
+    await asyncio.sleep(5 + gap)
+    site.cluster.network.heal()
+    await asyncio.sleep(10)
+    assert sum(member.serving for member in site.each("m1 m2")) == 1
+
+
+@scenario
+async def test_a_lone_member_s_clone_stops_once_it_reaches_the_original(site: Site) -> None:
+    await site.found("m1")
+    await site.kill("m1")
+    site.install("m2", "m1 m2")
+    site.copy("m1", "m2")
+    site.cut("m1", "m2")
+    site.start("m1 m2")
+    await site.put("m1", "original")
+    for _ in range(9):
+        await site.put("m2", "clone")
+    site.cluster.network.heal()
+    await site.stay("m2", Row.DUPLICATE)
+    await site.whole("m1", "original")
+
+
 @scenario
 async def test_lone_members_that_meet_later_leave_one(site: Site) -> None:
     await ran_alone(site, "founded")

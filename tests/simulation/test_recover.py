@@ -10,6 +10,7 @@ import pytest
 
 from esker.mvcc.store import Store
 from esker.node.apply.members import ChangeKind
+from esker.node.apply.requests import CLUSTER
 from esker.node.files.restore import SAFE_BUMP
 from esker.node.identity.decide import Row
 from esker.node.identity.facts import Flags
@@ -580,17 +581,19 @@ async def test_members_that_were_recovered_apart_find_each_other(
 
 
 @scenario
-async def test_old_members_stop_once_they_list_a_successor_that_has_moved_on(site: Site) -> None:
+async def test_one_stops_if_a_cluster_and_a_successor_elsewhere_list_each_other(site: Site) -> None:
+    """The successor is a drill on a retired machine, so it is a rival like any other."""
     await site.found()
-    await site.kill(THREE)
-    site.start("m1", FORCE)
-    await site.grow("m1", "m4 m5")
-    await site.retire("m1 m4 m5", "m1")
-    await site.kill("m4 m5")
-    site.list_peers(four := "m2 m3 m4 m5", four)
-    site.start(four)
-    await site.stay_sealed("m2 m3")
-    await site.put("m4 m5", "new")
+    snapshot = await site.snapshot()
+    await site.grow(THREE, "m4")
+    await site.retire("m1 m2 m3 m4", "m3")
+    await site.restore(snapshot, "m3")
+    await site.put("m3", "drill")
+    await site.kill("m3")
+    site.list_peers("m3", THREE)
+    site.start("m3")
+    await site.stay_sealed("m3")
+    await site.whole("m1 m2 m4", "old")
 
 
 @scenario
@@ -650,6 +653,74 @@ async def test_a_member_that_has_moved_to_a_peer_s_address_is_not_left_out(site:
     await recover(site["m3"], "m3")
     site.start("m4")
     await site.whole("m2 m3 m4", "acknowledged")
+
+
+def list_hosts(member: SimMember, hosts: dict[str, str]) -> None:
+    listed = ",".join(f"{name}={peer_url(host)}" for name, host in hosts.items())
+    member.settings.append(f"--initial-cluster={listed}")
+
+
+async def join_as(site: Site, name: str, hosts: dict[str, str]) -> None:
+    """Add a voter to m1 and m2, on a host that has another name."""
+    await site.add("m1 m2", host := hosts[name])
+    site.install(host, "", "--initial-cluster-state=existing", f"--name={name}")
+    list_hosts(site[host], {"m1": "m1", "m2": "m2"} | hosts)
+    site.start(host)
+    await until(lambda: site[host].listening)
+    await site.call("m1 m2", lambda parts: parts.member_changes.promote(site[host].number, CLUSTER))
+    await asyncio.sleep(6)
+
+
+@scenario
+async def test_a_retired_machine_does_not_stand_in_for_the_member_of_its_name(site: Site) -> None:
+    await site.found()
+    await site.retire(THREE, "m3")
+    await join_as(site, "m3", {"m3": "x3"})
+    await site.kill("m1")
+    await site.put("m2 x3", "acknowledged")
+    await site.kill("x3")
+    await site.wipe("m2")
+    site.start(THREE)
+    await asyncio.sleep(10)
+    with pytest.raises(RecoveryError, match="no response from m3"):
+        await recover(site["m1"])
+    site.start("x3")
+    await asyncio.sleep(10)
+    await recover(site["x3"])
+    await site.whole("m1 m2 x3", "acknowledged")
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@scenario
+async def test_old_flags_do_not_move_a_member_to_another_s_address(site: Site, seed: int) -> None:
+    await site.found()
+    await site.retire(THREE, "m3")
+    await join_as(site, "m3", {"m3": "x3"})
+    await join_as(site, "m4", {"m3": "x3", "m4": "m3"})
+    await site.kill("m1")
+    await site.put("m2 x3 m3", "acknowledged")
+    await site.kill("x3")
+    await site.wipe("m2")
+    site.move({"m1": "x1"})
+    list_hosts(site["x1"], {"m1": "x1", "m2": "m2", "m3": "m3"})
+    site.start("x1 m2")
+    await asyncio.sleep(10)
+    with pytest.raises(RecoveryError, match="m4 has writes that m1 lacks"):
+        await recover(site["x1"], "m3")
+
+
+@scenario
+async def test_a_silent_member_whose_address_was_taken_must_be_given_up(site: Site) -> None:
+    await site.found()
+    await site.kill(THREE)
+    site.move({"m1": "m3"})
+    list_hosts(site["m3"], {"m1": "m3", "m2": "m2"})
+    site.start("m2 m3")
+    await asyncio.sleep(10)
+    with pytest.raises(RecoveryError, match="add --lost m3"):
+        await recover(site["m3"])
+    await recover(site["m3"], "m3")
+    await site.whole("m2 m3", "old")
 
 
 @scenario
