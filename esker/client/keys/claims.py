@@ -29,6 +29,8 @@ which gives up during an outage does not overrun its deadline.
 """
 _UNWATCHED_SECONDS = 0.05
 """A claim that is released sooner needs no watch. Its writes are fenced anyway."""
+_UNFENCED_SECONDS = 1.0
+"""The same for a claim that fences nothing yet, such as a lock's waiter."""
 
 
 class Claim:
@@ -47,6 +49,7 @@ class Claim:
         self._session, self._channel = session, session.channel
         self._outer, self._needs_watch = outer, True
         session.clearing = op.txn(when=[self.held], then=[op.delete(key)])
+        session.monitor(self._until_deleted, after=_UNFENCED_SECONDS)
 
     @property
     def lease(self) -> Lease:
@@ -86,21 +89,24 @@ class Claim:
 
     def lose(self, reason: str) -> errors.LeaseLost:
         """Give the claim up, and cancel its block. Return the exception that the block gets."""
-        self._session.lose(reason)
+        is_released = self._session.clearing is None
+        self._session.lose(f"the key {self.key!r} was released" if is_released else reason)
         return self._session.error()
 
     def fence(self, name: Data | None = None) -> AbstractContextManager[None]:
         """Apply the writes of a `with` block only while the claim exists.
 
-        From now on, the deletion of the key also cancels the claim's block. The fence replaces an
-        outer one of the same `name`, which lets a task take a lock again that it has lost.
+        The fence replaces an outer one of the same `name`, which lets a task take a lock again that
+        it has lost.
         """
         self._session.exit_seconds = None
         self._session.home.call_soon(self._watch_key)
         return fence.fenced(self._channel.pool, op.to_bytes(name or self.key), self)
 
     async def release(self, *operations: Operation) -> None:
-        """Delete the key and execute `operations`, in one fenced transaction, exactly once."""
+        """Delete the key and execute `operations`, in one fenced transaction, exactly once. Later
+        writes that this claim fences raise LockLost.
+        """
         self._needs_watch = False
         self._session.stop_monitor(self._until_deleted)
         claims = list(dict.fromkeys([self, *self._outer, *fence.claims_of(self._channel.pool)]))
@@ -112,6 +118,7 @@ class Claim:
     def _watch_key(self) -> None:
         if self._needs_watch:
             self._needs_watch = False
+            self._session.stop_monitor(self._until_deleted)
             self._session.monitor(self._until_deleted, after=_UNWATCHED_SECONDS)
 
     async def _until_deleted(self) -> str:

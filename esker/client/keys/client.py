@@ -402,7 +402,8 @@ class KeyClient:
 
         Raises:
             LockBusy: The key exists, or a condition does not hold.
-            LockLost: The claim was lost. The block is canceled at its current `await`.
+            LockLost: The lease was lost, or the key deleted. The block is canceled at its current
+                `await`.
         """
         terms = Terms(to_bytes(key), to_bytes(value), ttl, unique, when, then, reads, lost)
         return hold_claim(self._leases.get(), self._channel, terms, self._fences)

@@ -134,3 +134,10 @@ def test_an_outage_ends_the_blocking_calls_that_wait_for_as_long_as_the_claim(bl
         calls = lock.claim.release, tick.commit, lambda: next(lock.ticks("b", every=1))
         errors = [each.exception(30) for each in [pool.submit(call) for call in calls]]
     assert all(isinstance(each, client.LockLost | client.Unavailable) for each in errors)
+
+
+async def test_a_claim_without_a_fence_is_lost_with_its_key(kv, other):
+    with pytest.raises(client.LockLost, match="deleted"):
+        async with kv.claim("c", ttl=600), asyncio.timeout(20):
+            await other.delete("c")
+            await forever()
