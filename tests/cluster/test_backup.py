@@ -380,6 +380,9 @@ def test_a_cluster_that_is_reverted_without_a_restart(
     cluster[0].stop()
     shutil.copytree(cluster[0].data_dir, reverted[0].data_dir, dirs_exist_ok=True)
     reverted.start()[0].client.put(other_key, b"")
+    # Otherwise it would stop as a clone once the original is back.
+    own = ok("member", "list", at=all_of(reverted)).partition(",")[0]
+    ok("member", "update", own, f"--peer-urls={reverted[0].peer_url}", at=all_of(reverted))
     reverted[0].client.put(b"heartbeat", b"")
     cluster.start()[0].client.put(b"lost", b"precious")
     with new_backup(tmp_path, cluster, "--snapshot-interval=1s") as backup:
