@@ -226,8 +226,12 @@ class Channel:
             if task.get_loop() is loop and endpoints.issuperset(self.endpoints)
         ]
         timeout = None if None in limits else sum(filter(None, limits))
-        if earlier and (await asyncio.wait(earlier, timeout=timeout))[1]:
-            raise Unavailable("the write was not sent, because an earlier watch has not started")
+        deadline = None if timeout is None else loop.time() + timeout
+        # The newest usually starts last. Waiting for all at once would cost a callback for each.
+        for task in reversed(earlier):
+            left = None if deadline is None else deadline - loop.time()
+            if not (task.done() or (await asyncio.wait([task], timeout=left))[0]):
+                raise Unavailable("the write was not sent: an earlier watch has not started")
 
     async def _read(self, link: Link, request: RangeRequest) -> RangeResponse:
         """Read for `Link.verify`, on which calls that are in no hurry may be waiting too."""
