@@ -26,7 +26,7 @@ def test_a_restore_by_root_belongs_to_the_owner_of_the_directory(tmp_path: Path)
     assert run(["snapshot", "restore", snapshot, f"--data-dir={data}", f"--wal-dir={logs}"]) == 0
     assert (owners(state), owners(logs)) == ({(61000, 61001)}, {(62000, 62001)})
     member = RestoredMember(data, str(logs))
-    member.advance(member.revision, [], [], 0)
+    member.advance(member.revision, [], [], {}, 0)
     assert (owners(state), owners(logs)) == ({(61000, 61001)}, {(62000, 62001)})
 
 
