@@ -8,12 +8,15 @@
 
 Kill any replica, and the other two carry on. No order that was accepted is lost, or shipped twice.
 End them with `kill $(jobs -p)`. Their data stays in ./data/shop-*.
+
+On three machines, give each the same --peers, and the same SHOP_SECRET in its environment.
 """
 
 import argparse
 import asyncio
 import json
 import logging
+import os
 from collections.abc import AsyncIterator
 
 from aiohttp import web
@@ -67,12 +70,15 @@ def routes(kv: Client, flags: Mirror[object], jobs: Queue) -> list[web.RouteDef]
     ]
 
 
-def application(name: str, ports: list[int], every: float) -> web.Application:
-    peers = {each: f"127.0.0.1:{port}" for each, port in zip(NAMES, ports, strict=True)}
+def application(name: str, addresses: list[str], every: float, level: str) -> web.Application:
+    peers, secret = dict(zip(NAMES, addresses, strict=True)), os.environ.get("SHOP_SECRET")
+    member = esker.serve(
+        f"data/shop-{name}", name=name, peers=peers, secret=secret, log_level=level
+    )
 
     async def lifespan(app: web.Application) -> AsyncIterator[None]:
         async with (
-            esker.serve(f"data/shop-{name}", name=name, peers=peers) as member,
+            member,
             member.connect(namespace="shop/", retry_timeout=None) as kv,
             kv.mirror("flags/", decode=json.loads) as flags,  # This needs a quorum.
         ):
@@ -98,8 +104,10 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser()
     parser.add_argument("name", choices=NAMES)
     parser.add_argument("--port", type=int, help="for HTTP (8001, 8002 or 8003)")
-    parser.add_argument("--peer-ports", type=int, nargs=3, default=[8011, 8012, 8013])
+    parser.add_argument("--host", default="127.0.0.1", help="for HTTP")
+    parser.add_argument("--peers", nargs=3, default=[f"127.0.0.1:{8011 + n}" for n in range(3)])
+    parser.add_argument("--log-level", default="info", help="the member's")
     parser.add_argument("--every", type=float, default=60, help="seconds between reports (60)")
     given = parser.parse_args()
-    app = application(given.name, given.peer_ports, given.every)
-    web.run_app(app, host="127.0.0.1", port=given.port or 8001 + NAMES.index(given.name))
+    app = application(given.name, given.peers, given.every, given.log_level)
+    web.run_app(app, host=given.host, port=given.port or 8001 + NAMES.index(given.name))

@@ -148,6 +148,7 @@ async def _serve(config: NodeConfig, hit: Hit, announcer: Announcer | None) -> N
         opened=opened,
         serving=serving,
         stopped=lambda: _on_stop_signal(_exit_during_startup),
+        waiting_for=announcer.waiting if announcer else lambda _: None,
         memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
     )
 

@@ -16,6 +16,7 @@ from esker.client.settings import Address, Settings
 from esker.client.transport.tls import describe_failure, make_context
 from esker.protocol.quota_sizes import NO_QUOTA_BYTES
 from esker.protocol.tls_trust import presented_expiry
+from esker.protocol.unix_sockets import short_path
 
 _QUOTA_METRIC = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)", re.MULTILINE)
 
@@ -52,7 +53,8 @@ def _connect(address: Address, timeout: float | None) -> socket.socket:
     with ExitStack() as on_error:
         connection = on_error.enter_context(socket.socket(socket.AF_UNIX))
         connection.settimeout(timeout)
-        connection.connect(address.path)
+        with short_path(address.path) as short:
+            connection.connect(short)
         on_error.pop_all()
     return connection
 
@@ -67,13 +69,13 @@ def read_gauge(settings: Settings, endpoint: str, name: str) -> float:
 
 
 def certificate_expiry(settings: Settings, endpoint: str) -> float | None:
-    """Return when the certificate at `endpoint` expires (Unix seconds), or None without TLS.
+    """Return when the certificate at `endpoint` expires (Unix seconds), or None if it cannot.
 
     The certificate is not verified, so that an expired one can be read. Nothing is sent after the
     handshake. Raises Unreachable.
     """
     address = settings.address_of(endpoint)
-    if not address.is_tls:
+    if not address.is_tls or settings.secret:
         return None
     context = make_context(replace(settings, skip_verify=True), "http/1.1")
     try:

@@ -10,8 +10,13 @@ from typing import NamedTuple, TypedDict
 from urllib.parse import urlsplit
 
 from esker.client.errors import Error, InvalidSettings
+from esker.protocol import unix_sockets
+from esker.protocol.secret import parse_secrets
 
 log = logging.getLogger("esker.client")
+
+DIRECTORY = ("/", ".")
+"""An endpoint that starts with one of these is the directory of an embedded member."""
 
 
 def _log_retry(error: Error) -> None:
@@ -33,12 +38,15 @@ class Settings:
     Attributes:
         endpoints: The members' client addresses, as a list or separated by commas. Each is
             `host:port`, `http://host:port`, `https://host:port`, `unix://path` or, with TLS,
-            `unixs://path`. They are tried in order.
+            `unixs://path`. A path such as `./kv` is the directory of an embedded member. They are
+            tried in order.
         namespace: A prefix, such as `shop/`, that is added to every key, and cut from those that
             are returned. The client sees no others.
         user: The user to log in as. The client renews its token when it expires.
         password: The user's password.
         token: A JWT to send instead of logging in.
+        secret: The cluster's secret, or a list of the new and the old one. Every connection to a
+            port then uses mutual TLS, without any certificate files.
         cacert: A PEM file with the CAs that sign the members' certificates. The default is the
             system's CAs. The TLS files are read again for every new connection.
         cert: A PEM file with the client's certificate.
@@ -67,6 +75,7 @@ class Settings:
     user: str = ""
     password: str = field(default="", repr=False)
     token: str = field(default="", repr=False)
+    secret: str | Sequence[str] | None = field(default=None, repr=False)
     cacert: str = ""
     cert: str = ""
     key: str = ""
@@ -87,6 +96,15 @@ class Settings:
             raise InvalidSettings("the token must be one line of ASCII characters")
         if self.token and self.user:
             raise InvalidSettings("give either a user or a token, not both")
+        if self.secrets and (self.has_tls_files or self.skip_verify):
+            raise InvalidSettings("give either a secret or TLS options, not both")
+
+    @property
+    def secrets(self) -> tuple[str, ...]:
+        try:
+            return () if self.secret is None else parse_secrets(self.secret)
+        except ValueError as error:
+            raise InvalidSettings(str(error)) from None
 
     @property
     def has_tls_files(self) -> bool:
@@ -95,7 +113,9 @@ class Settings:
     def address_of(self, endpoint: str) -> Address:
         """Raises InvalidSettings if `endpoint` is malformed."""
         address = _parse(endpoint)
-        if "://" not in endpoint:
+        if self.secret is not None and not address.path:
+            return address._replace(is_tls=True)
+        if "://" not in endpoint and not address.path:
             return address._replace(is_tls=self.tls or self.has_tls_files)
         return address
 
@@ -123,12 +143,13 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
 
 
 def _parse(endpoint: str) -> Address:
-    scheme, _, path = endpoint.partition("://")
-    if scheme in ("unix", "unixs") and path:
+    if endpoint.startswith(DIRECTORY):
+        endpoint = unix_sockets.url_in(endpoint)
+    if path := unix_sockets.path_of(endpoint):
         # As in etcd, a socket with a name such as `n1:2379` stands for that host.
         named = re.fullmatch(r"(?:.*/)?([^/:]+):([0-9]+)", path)
         host, number = named.groups() if named else ("localhost", "2379")
-        return Address(host, int(number), scheme == "unixs", path)
+        return Address(host, int(number), endpoint.startswith("unixs"), path)
     problem = f"{endpoint!r} is not an endpoint such as 127.0.0.1:2379 or [::1]:2379"
     url = endpoint if "://" in endpoint else f"//{endpoint}"
     try:

@@ -29,6 +29,7 @@ from esker.client import (
     rpcs,
     settings,
 )
+from esker.protocol import secret
 
 if TYPE_CHECKING:
     from esker.backup.moments import Moment
@@ -163,6 +164,7 @@ def global_options() -> list[click.Option]:
         _global("--dial-timeout", type=Duration(), help="timeout for connecting [2s]"),
         _global("--keepalive-time", type=Duration(), help="idle time before keep-alives [2s]"),
         _global("--keepalive-timeout", type=Duration(), help="timeout for keep-alives [6s]"),
+        _global("--secret-file", help=f"file with the cluster's secret; or set {secret.VARIABLE}"),
         _global("--cacert", help="CA bundle to verify server certificates"),
         _global("--cert", help="client certificate"),
         _global("--key", help="private key for --cert"),
@@ -222,7 +224,15 @@ def connection_flags() -> list[str]:
     password. A command that is suggested to the user needs them to reach the same cluster.
     """
     given = click.get_current_context().meta.get(_KEY, {})
-    names = ("endpoints", "discovery_srv", "discovery_srv_name", "cacert", "cert", "key")
+    names = (
+        "endpoints",
+        "discovery_srv",
+        "discovery_srv_name",
+        "secret_file",
+        "cacert",
+        "cert",
+        "key",
+    )
     switches = ("insecure_discovery", "insecure_transport", "insecure_skip_tls_verify")
     values = {name: given[name] for name in names if name in given}
     values |= {name: str(given[name]).lower() for name in switches if name in given}
@@ -318,6 +328,7 @@ def _connect() -> BlockingClient:
         user=name,
         password=password,
         token=token,
+        secret=_secrets() or None,
         cacert=_tls_file("cacert"),
         cert=_tls_file("cert"),
         key=_tls_file("key"),
@@ -331,6 +342,13 @@ def _connect() -> BlockingClient:
         max_request_bytes=setting("max_request_bytes", 0),
         max_recv_bytes=setting("max_recv_bytes", 0),
     )
+
+
+def _secrets() -> tuple[str, ...]:
+    try:
+        return secret.find_secrets(setting("secret_file", ""), os.environ)
+    except ValueError as error:
+        fail(str(error), BAD_ARGUMENTS)
 
 
 def error_text(error: BaseException) -> str:
@@ -387,8 +405,17 @@ def endpoints(client: BlockingClient, cluster: bool) -> list[str]:
     """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
     if not cluster:
         return list(client.endpoints)
-    members = client.call(rpcs.MEMBER_LIST).members
-    return sorted(url for member in members for url in member.clientURLs)
+    from esker.doctor.locate import MemberUnreachable, locate
+
+    urls = []
+    for member in client.call(rpcs.MEMBER_LIST).members:
+        urls += member.clientURLs
+        if member.name and not member.clientURLs:  # An embedded replica needs no client port.
+            try:
+                urls.append(locate(client, member)[0])
+            except MemberUnreachable:
+                click.echo(f"Skipping {member.name}, which has no client port", err=True)
+    return sorted(urls)
 
 
 def key_range(keys: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:

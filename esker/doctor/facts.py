@@ -21,6 +21,9 @@ class PrefixLimit(NamedTuple):
     limit: int
 
 
+NO_PORT = "it has no client port"
+
+
 class Wait(NamedTuple):
     """What a member says that runs, but serves no clients. `reason` completes "it is ..."."""
 
@@ -88,7 +91,7 @@ class MemberFacts(NamedTuple):
 
     @property
     def is_silent(self) -> bool:
-        return bool(self.error) and not self.is_at_connection_limit
+        return self.error not in ("", NO_PORT) and not self.is_at_connection_limit
 
     @property
     def quota_usage(self) -> int:

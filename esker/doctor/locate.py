@@ -15,7 +15,7 @@ class MemberUnreachable(Unavailable):
     """
 
     def __init__(self, errors: Mapping[str, Error]) -> None:
-        super().__init__("; ".join(map(str, errors.values())) or "it has not started")
+        super().__init__("; ".join(map(str, errors.values())) or "it has no client URL")
         reasons = (
             error.reasons[url] if isinstance(error, Unreachable) else error.message
             for url, error in errors.items()

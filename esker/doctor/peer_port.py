@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
-from ipaddress import ip_address
 
 from esker.analyzer.advice import Severity
 from esker.client import AuthenticationFailed, BlockingClient, Error, Unimplemented, rpcs
 from esker.doctor.problems import Check, Problem
+from esker.node.config.values import is_loopback
 from esker.protocol.messages import AuthenticateRequest, Member
 from esker.raft.net.handshake import Hello
 from esker.raft.net.sockets import PeerUrl
@@ -40,15 +40,8 @@ def open_peer_ports(client: BlockingClient, members: Sequence[Member]) -> list[P
         " move each to an https peer URL with `eskerctl member update`. Or let a firewall admit"
         " only the members, and run `doctor` from outside it."
     )
-    severity = Severity.ADVICE if all(map(_is_loopback, found)) else Severity.WARNING
+    severity = Severity.ADVICE if all(map(is_loopback, found)) else Severity.WARNING
     return [Problem(Check.OPEN_PEER_PORT, severity, what, solution, found)]
-
-
-def _is_loopback(url: str) -> bool:
-    host = PeerUrl.parse(url).host
-    with suppress(ValueError):  # It is a name.
-        return ip_address(host).is_loopback
-    return host == "localhost"
 
 
 def _has_authentication(client: BlockingClient) -> bool:

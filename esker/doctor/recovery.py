@@ -68,7 +68,7 @@ class Recovery:
         self, client: BlockingClient, untimed: BlockingClient, keep: int, *, relayed: bool = False
     ) -> None:
         self._client, self._untimed, self._relayed = client, untimed, relayed
-        started = (member for member in client.call(rpcs.MEMBER_LIST).members if member.clientURLs)
+        started = (member for member in client.call(rpcs.MEMBER_LIST).members if member.name)
         self._members = sorted(started, key=lambda member: member.clientURLs)
         self.before = self._states()
         self.revision = max([0, *(state.revision - keep for state in self.before)])

@@ -29,13 +29,13 @@ from esker.client import (
 )
 from esker.client.probes import certificate_expiry, read_page, reported_quota
 from esker.doctor.checks import examine, headrooms
-from esker.doctor.facts import Headroom, MemberFacts, PrefixLimit
+from esker.doctor.facts import NO_PORT, Headroom, MemberFacts, PrefixLimit
 from esker.doctor.locate import MemberUnreachable, locate
 from esker.doctor.peer_port import open_peer_ports
 from esker.doctor.problems import Problem
 from esker.doctor.waiting import explains_outage, read_health, with_waits
 from esker.node.net.tls_expiry import read_expiry
-from esker.protocol.messages import HashKVRequest, Member
+from esker.protocol.messages import HashKVRequest, Member, MemberRequest
 
 _ATTEMPTS = 3
 _ESCAPE = re.compile(r'\\(["\\])')
@@ -148,14 +148,26 @@ def _own_certificates(client: BlockingClient) -> dict[str, float]:
     return {flag: end for flag, end in (("cert", cert), ("cacert", cacert)) if end is not None}
 
 
+def _without_port(client: BlockingClient, member: Member, facts: MemberFacts) -> MemberFacts:
+    """An embedded replica needs no client port. Another member can still tell whether it is up."""
+    try:
+        client.with_options(retry_timeout=0).call(rpcs.MEMBER_STATUS, MemberRequest(member.ID))
+    except Error:
+        return facts._replace(error="its peer cannot reach it")
+    skipped = f"all but whether it is up, because {NO_PORT}. Run this on its machine too"
+    return facts._replace(error=NO_PORT, skipped=(skipped,))
+
+
 def _sample(client: BlockingClient, member: Member) -> MemberFacts:
     """Read a member's status and metrics. Neither needs a leader."""
     facts = MemberFacts(_endpoint(member), is_learner=member.isLearner)
-    if not member.clientURLs:
+    if not (member.name or member.clientURLs):
         return facts._replace(error="never started", started=False)
     try:
         url, status = locate(client, member)
     except MemberUnreachable as error:
+        if not member.clientURLs:
+            return _without_port(client, member, facts)
         return facts._replace(error=error.reason)
     facts = facts._replace(
         endpoint=url,

@@ -9,7 +9,6 @@ import json
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -19,8 +18,7 @@ from esker import node
 from esker.node.runtime import interpreter, lifeline
 from esker.node.runtime.lifeline import Progress
 
-# -P keeps the working directory off sys.path, where it could shadow our imports.
-COMMAND = (sys.executable, "-P", "-m", node.__name__)
+COMMAND = interpreter.command(node.__name__)
 STOP_SECONDS = 20.0
 POLL_SECONDS = 0.01
 READ_BYTES = 1 << 16
@@ -83,11 +81,14 @@ class MemberProcess:
         """Return the complete command line."""
         return [*self.command, *self.options()]
 
-    def launch(self, environment: Mapping[str, str] | None = None, *, errors: int = 0) -> None:
-        """Start the process with extra environment variables, without waiting for it to serve.
+    def launch(self, environment: Mapping[str, str] | None = None) -> None:
+        """Start the process with extra environment variables, without waiting for it to serve."""
+        self.spawn({**child_environment(), **(environment or {})})
 
-        Its output goes to `log_path`. With `errors`, such as `subprocess.PIPE`, stderr goes there.
-        """
+    def spawn(
+        self, environment: Mapping[str, str], *, errors: int = 0, cwd: str | None = None
+    ) -> None:
+        """Start the process. Its output goes to `log_path`, or its stderr to `errors`."""
         assert not self.running, f"{self.name} is already running"
         self._close_lifeline()
         self.lifeline, theirs = socket.socketpair()
@@ -97,18 +98,15 @@ class MemberProcess:
         with theirs, self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 self.arguments(),
-                env={
-                    **child_environment(),
-                    lifeline.VARIABLE: str(theirs.fileno()),
-                    **(environment or {}),
-                },
+                env={**environment, lifeline.VARIABLE: str(theirs.fileno())},
+                cwd=cwd,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=errors or log,
                 pass_fds=[theirs.fileno()],
                 # Ctrl-C should reach only the parent, which then stops its members. Another
                 # command may ignore the lifeline, so it stays in the parent's process group.
-                process_group=0 if self.command == COMMAND else None,
+                process_group=0 if self.command[1:] == COMMAND[1:] else None,
             )
 
     def progress(self) -> Progress:
@@ -116,7 +114,7 @@ class MemberProcess:
         with suppress(BlockingIOError, ConnectionResetError):
             while self.lifeline and (data := self.lifeline.recv(READ_BYTES)):
                 for line in self._lines.feed(data):
-                    self._progress = Progress(*json.loads(line))
+                    self._progress = Progress(*json.loads(line)[: len(Progress._fields)])
         return self._progress
 
     def wait_until(self, has_come: Callable[[Progress], bool], seconds: float) -> bool:
@@ -169,13 +167,14 @@ class MemberProcess:
 def child_environment() -> dict[str, str]:
     """Return this process's environment without what is not meant for a member.
 
-    `ETCD_*` variables would conflict with flags, a member needs its assertions, and it must not
-    report its parent's service as ready.
+    `ETCD_*` variables and a secret would conflict with flags, a member needs its assertions, and it
+    must not report its parent's service as ready.
     """
     return {
         name: value
         for name, value in interpreter.environment().items()
-        if not name.startswith("ETCD_") and name not in ("PYTHONOPTIMIZE", "NOTIFY_SOCKET")
+        if not name.startswith("ETCD_")
+        and name not in ("PYTHONOPTIMIZE", "NOTIFY_SOCKET", "ESKER_SECRET")
     }
 
 

@@ -18,7 +18,7 @@ many leases, so a new leader loads them in steps (`mvcc/steps.py`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
 
 import msgspec
@@ -100,11 +100,13 @@ class LeaseExpiry:
 
     # -- Leadership changes
 
-    def promote(self, leases: Iterable[Lease], now: int, extend: int) -> Steps[None]:
+    def promote(
+        self, leases: Iterable[Lease], now: int, extend: int, left: Mapping[int, int] = {}
+    ) -> Steps[None]:
         """Start the timers, in steps, on becoming leader. `leading` is set after the last step.
 
         Each lease gets its remaining TTL plus `extend` ms, because its client could not renew it
-        during the election.
+        during the election. One for which the time that is `left` is known gets no more than that.
         """
         assert not self.leading, "promoted twice"
         revoked = self._revoked = set[int]()
@@ -116,6 +118,8 @@ class LeaseExpiry:
             if place >= burst:
                 expiry = max(expiry, expiries[place - burst] + SECOND)
             expiries.append(expiry)
+            if lease.ID in left:
+                expiry = min(expiry, now + left[lease.ID])
             if lease.ID not in revoked:
                 # Spread the checkpoints too, at most `burst` per second.
                 self._enter(lease, expiry, now + place // burst * SECOND)
@@ -179,6 +183,10 @@ class LeaseExpiry:
     def remaining(self, number: int, now: int) -> int:
         """The whole seconds remaining; 0 for an expired lease."""
         return max(0, self._clocks[number].expiry - now) // SECOND
+
+    def left(self, now: int) -> dict[int, int]:
+        """The milliseconds remaining, by ID."""
+        return {number: clock.expiry - now for number, clock in self._clocks.items()}
 
     def soonest_first(self) -> Steps[list[int]]:
         """All lease IDs in order of expiry, computed in steps."""

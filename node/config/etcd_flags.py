@@ -117,6 +117,7 @@ ONLY_ESKER = (
     "client-cert-allowed-cn",
     "client-memory-bytes",
     "cluster-spec",
+    "secret-file",
     "self-repair",
     "set-member-localaddr",
 )

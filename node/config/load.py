@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -17,6 +18,7 @@ from esker.node.config.sources import (
     read_yaml,
 )
 from esker.node.config.validate import find_errors, find_warnings
+from esker.protocol.secret import find_secrets
 
 
 class ConfigError(Exception):
@@ -38,11 +40,11 @@ def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig
     if path.lower().endswith(".toml"):
         read_toml(raw, path)
     elif path:
-        return _build(_from_yaml(raw, path))
+        return _build(_from_yaml(raw, path), environment)
     listen_urls, _ = raw.values.get("listen-client-urls", (LOCAL_CLIENT[0], ""))
     if listen_urls != LOCAL_CLIENT[0] and "advertise-client-urls" not in raw.values:
         raw.errors.append("--advertise-client-urls is required when --listen-client-urls is set")
-    return _build(raw, is_embedded="_ESKER_EMBEDDED" in environment)
+    return _build(raw, environment)
 
 
 def _from_yaml(others: RawSettings, path: str) -> RawSettings:
@@ -56,7 +58,7 @@ def _from_yaml(others: RawSettings, path: str) -> RawSettings:
     return raw
 
 
-def _build(raw: RawSettings, *, is_embedded: bool = False) -> NodeConfig:
+def _build(raw: RawSettings, environment: Mapping[str, str]) -> NodeConfig:
     """Parse the values, fill in defaults and validate. Raises ConfigError."""
     parsed = raw.parse()
     settings: dict[str, Any] = {name.replace("-", "_"): value for name, value in parsed.items()}
@@ -66,7 +68,11 @@ def _build(raw: RawSettings, *, is_embedded: bool = False) -> NodeConfig:
     settings.setdefault(
         "initial_cluster", {name: settings.get("initial_advertise_peer_urls", LOCAL_PEER)}
     )
-    config = NodeConfig(**settings, is_embedded=is_embedded)
+    config = NodeConfig(**settings, is_embedded="_ESKER_EMBEDDED" in environment)
+    try:
+        config = _with_secrets(config, find_secrets(config.secret_file, environment))
+    except ValueError as error:
+        raw.errors.append(str(error))
     if config.has_data:
         raw.unparsable.pop("initial-cluster", None)
     # An unparsable flag is already reported. Do not also complain about the default in its place.
@@ -79,6 +85,18 @@ def _build(raw: RawSettings, *, is_embedded: bool = False) -> NodeConfig:
     if errors := [*raw.errors, *raw.unparsable.values(), *unsupported, *conflicts]:
         raise ConfigError(errors)
     return replace(config, notes=(*raw.notes, *find_warnings(config), *notes))
+
+
+def _with_secrets(config: NodeConfig, secrets: tuple[str, ...]) -> NodeConfig:
+    """Peer URLs keep their scheme, so that the member list need not change; see `TlsSockets`."""
+    if not secrets:
+        return config
+    lists = "listen_client_urls", "listen_client_http_urls", "advertise_client_urls"
+    secured: dict[str, Any] = {
+        name: tuple(dict.fromkeys(re.sub("^http:", "https:", url) for url in getattr(config, name)))
+        for name in lists
+    }
+    return replace(config, secrets=secrets, **secured)
 
 
 def _default_data_dir(name: str) -> str:

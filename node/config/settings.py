@@ -173,10 +173,10 @@ class NodeConfig:
         _default_for_zero(10_000), 10_000, "number of changes that triggers an earlier commit"
     )
     auto_compaction_mode: str = _store(
-        _choice_or_empty("periodic", "revision", "space"),
+        _choice_or_empty("periodic", "revision", "space", "live"),
         "",
-        "periodic, revision or space (keep the history that fits in the quota); always space if no"
-        " retention is set",
+        "periodic, revision, space (keep the history that fits in the quota) or live (keep it in"
+        " proportion to the live data); space if the first two have no retention",
     )
     auto_compaction_retention: str = _store(
         str,
@@ -276,6 +276,12 @@ class NodeConfig:
         "connect to https peers from the first advertised peer address that is not loopback",
     )
 
+    secret_file: str = _both_tls(
+        str,
+        "",
+        "file with a secret that all members and clients share, instead of certificates; or set"
+        " ESKER_SECRET to it",
+    )
     self_signed_cert_validity: int = _both_tls(
         values.capped(100, 1),
         1,
@@ -366,6 +372,8 @@ class NodeConfig:
     """Whether `esker.serve` runs this member. It then needs no peer port, announces its progress,
     and exits instead of waiting if the directory is another cluster's.
     """
+    secrets: tuple[str, ...] = field(default=(), repr=False)
+    """With any, all client and peer ports require mutual TLS (`esker.protocol.secret`)."""
     notes: tuple[str, ...] = ()
     """Warnings for the operator, logged once logging is configured."""
 

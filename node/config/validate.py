@@ -23,7 +23,7 @@ def find_errors(config: NodeConfig) -> Iterator[str]:
     if config.enable_log_rotation and len(files) != 1:
         yield "--enable-log-rotation: needs exactly one file in --log-outputs"
     for prefix in ("", "peer-"):
-        yield from _certificate_errors(config, prefix)
+        yield from (_secret_errors if config.secrets else _certificate_errors)(config, prefix)
     yield from _tls_choice_errors(config)
     if config.cluster_spec and not config.strict_reconfig_check:
         yield "--cluster-spec: needs --strict-reconfig-check, or scaling could lose the quorum"
@@ -59,6 +59,8 @@ def _timing_errors(config: NodeConfig) -> Iterator[str]:
         _ = config.compaction
     except ValueError as error:
         yield f"--auto-compaction-retention: {error}"
+    if config.auto_compaction_mode == "live" and config.auto_compaction_retention:
+        yield "--auto-compaction-retention: the live mode takes none"
     if config.compact_hash_check_enabled and config.compact_hash_check_time == 0:
         yield "--compact-hash-check-time: must be greater than 0"
 
@@ -89,11 +91,22 @@ def _address_errors(config: NodeConfig) -> Iterator[str]:
         for url in urls:
             if not values.binds(url):
                 yield f"--{flag}: {url} must have an IP address or localhost as its host"
-    for flag in ("advertise-client-urls", "initial-advertise-peer-urls"):
-        if not _value(config, flag):
-            yield f"--{flag}: needs at least one URL"
+    if not (config.advertise_client_urls or config.is_embedded):
+        yield "--advertise-client-urls: needs at least one URL"
+    if not config.initial_advertise_peer_urls:
+        yield "--initial-advertise-peer-urls: needs at least one URL"
     for url in values.duplicates(listen_urls):
         yield f"{url} appears twice among the listen URLs"
+
+
+def _secret_errors(config: NodeConfig, prefix: str) -> Iterator[str]:
+    names = "cert-file", "key-file", "trusted-ca-file", "auto-tls", "client-cert-auth"
+    rules = "crl-file", "cert-allowed-cn", "cert-allowed-hostname"
+    for flag in (*(prefix + n for n in names), *((prefix or "client-") + n for n in rules)):
+        if _value(config, flag):
+            yield f"--{flag}: certificates are derived from the secret. Remove one of the two"
+    if config.tls_max_version == "TLS1.2" and not prefix:
+        yield "--tls-max-version: a secret needs TLS1.3"
 
 
 def _certificate_errors(config: NodeConfig, prefix: str) -> Iterator[str]:

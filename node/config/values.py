@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection
 from urllib.parse import urlsplit
 
 from esker.node.runtime.logs import Rotation
+from esker.protocol import unix_sockets
 from esker.raft.net.sockets import check_brackets
 
 BOOLEANS = {
@@ -21,7 +22,6 @@ BOOLEANS = {
 
 _IPV4_IN_BRACKETS = re.compile(r"//\[([0-9.]+)\]")
 
-UNIX_SCHEMES = ("unix", "unixs")
 """URL schemes for Unix sockets, without and with TLS."""
 
 
@@ -129,8 +129,15 @@ def unix_path(url: str) -> str:
     """Return a URL's Unix socket path, or "" for other URLs. As in etcd, unix://name:1 is the file
     `name:1` in the working directory.
     """
-    scheme, _, path = url.partition("://")
-    return path if scheme in UNIX_SCHEMES else ""
+    return unix_sockets.path_of(url)
+
+
+def is_loopback(url: str) -> bool:
+    host = urlsplit(url).hostname or ""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def uses_tls(url: str) -> bool:

@@ -24,13 +24,14 @@ class Advice(NamedTuple):
     """`state` completes "waiting for ...". `text` is empty if the wait needs no operator.
 
     Anyone may see those two. `damage` is only for the log, because it may name a key. If there is
-    any, the text continues with what can be saved.
+    any, the text continues with what can be saved. `is_final`: only an operator can end the wait.
     """
 
     state: str
     text: str = ""
     is_sealed: bool = False
     damage: str = ""
+    is_final: bool = False
 
     @property
     def reason(self) -> str:
@@ -152,7 +153,8 @@ def advise(
     advice = _ADVICE.get(decision.row)
     if files.seal and (advice is None or decision.row is Row.NO_SEAT):
         text = _SEALED[files.seal.cause] + _WAYS_OUT
-        advice = Advice("a choice between two histories", text, is_sealed=True)
+        is_final = files.seal.cause in (Cause.RIVAL, Cause.LOST_WRITES)
+        advice = Advice("a choice between two histories", text, is_sealed=True, is_final=is_final)
         if files.seal.cause is Cause.RECOVERY and (not home or files.state.is_same_cluster(home)):
             advice = _STOPPED
     elif files.state.etcd and decision.row is Row.MISSING_PEERS:

@@ -238,7 +238,7 @@ def _is_in_place(flags: Flags, own: State) -> bool:
 
 def _is_brought_here(flags: Flags, own: State) -> bool:
     """Whether these files have never run under this name or at this address."""
-    member = own.get(own.member)
+    member = None if flags.may_grow and len(own.members) == 1 else own.get(own.member)
     return member is not None and member.name != flags.name and not _is_in_place(flags, own)
 
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, StrEnum, auto
-from ipaddress import ip_address
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 import msgspec
 
 from esker.node.apply.members import first_members, new_cluster_id, urls_of
 from esker.node.config.settings import DEFAULT_TOKEN, NodeConfig
+from esker.node.config.values import is_loopback
 from esker.node.identity.description import Description, Running, State, Urls, Waiting
 from esker.protocol.messages import Member
 
@@ -24,6 +23,7 @@ class Flags(NamedTuple):
     - `may_found`: it may be the one that gives birth to an empty cluster.
     - `listens`: before it serves alone, it gives an existing cluster time to make contact.
     - `is_listed`: a cluster spec lists it.
+    - `may_grow`: a lone member's files may take a new name and address, to get peers.
     - `had_files`: this process has seen a member's files in its data directory.
     """
 
@@ -37,6 +37,7 @@ class Flags(NamedTuple):
     force: bool = False
     listens: bool = True
     is_listed: bool = False
+    may_grow: bool = False
     had_files: bool = False
 
     @classmethod
@@ -49,7 +50,7 @@ class Flags(NamedTuple):
         peers = {name: frozenset(each) for name, each in listed.items() if name != config.name}
         peers = {name: each for name, each in peers.items() if urls.isdisjoint(each)}
         # Tests and trials should not pay for the delay. kubeadm's first member lists itself.
-        is_local = {*config.listen_peer_urls} in (urls, set()) and all(map(_is_loopback, urls))
+        is_local = {*config.listen_peer_urls} in (urls, set()) and all(map(is_loopback, urls))
         is_new = config.initial_cluster_state == "new" and config.name in listed
         return cls(
             config.name,
@@ -61,15 +62,8 @@ class Flags(NamedTuple):
             may_repair=config.self_repair,
             listens=not is_local or (config.has_initial_cluster and not peers),
             is_listed=spec is not None and config.name in spec,
+            may_grow=config.is_embedded,
         )
-
-
-def _is_loopback(url: str) -> bool:
-    host = urlsplit(url).hostname or ""
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 class Cause(StrEnum):

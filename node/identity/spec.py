@@ -78,7 +78,7 @@ def parse_spec(document: object) -> Spec:
 
 
 class SpecSource:
-    """Polls the spec. Without `--cluster-spec`, there never is one.
+    """Polls the spec. Without `--cluster-spec`, only an embedded member has one: its `peers`.
 
     - `spec`: the version in force, or None until one has been read.
     - `_latest`: the version that was read last, or None if that has failed. It comes into force
@@ -87,9 +87,10 @@ class SpecSource:
     """
 
     def __init__(self, config: NodeConfig, read: ReadSpec) -> None:
-        self.spec: Spec | None = None
+        has_peers = config.is_embedded and config.has_initial_cluster and not config.cluster_spec
+        is_fixed = has_peers and config.strict_reconfig_check
+        self.spec = self._latest = Spec(config.initial_cluster) if is_fixed else None
         self.addresses: Mapping[str, str] = {}
-        self._latest: Spec | None = None
         self._config, self._read = config, read
         self._now = asyncio.get_running_loop().time
         self._warnings = ThrottledWarnings(log, self._now)
@@ -102,7 +103,7 @@ class SpecSource:
 
     async def poll(self) -> None:
         """Read the spec if that is due."""
-        if self._config.cluster_spec and self._now() >= self._due_at:
+        if self._now() >= self._due_at:
             await self._refresh()
 
     async def catch_up(self) -> None:
@@ -113,6 +114,8 @@ class SpecSource:
             await self._refresh()
 
     async def _refresh(self) -> None:
+        if not self._config.cluster_spec:
+            return
         before, place = self._latest, f"--cluster-spec {self._config.cluster_spec}"
         try:
             document, self.addresses = await asyncio.to_thread(self._read, self._config)

@@ -339,13 +339,12 @@ def _check_cluster(config: NodeConfig, own: State) -> None:
     if config.has_initial_cluster:
         fits = any(map(own.member_at, config.initial_cluster.values()))
     else:
-        fits = len(own.members) == 1 or bool(config.listen_peer_urls)
-    if own.members and not fits:
+        fits = bool(config.listen_peer_urls)
+    if len(own.members) > 1 and not fits:
         members = ", ".join(f"{each.name} at {','.join(each.peerURLs)}" for each in own.members)
-        found = "a lone member" if len(own.members) == 1 else members
         raise BootstrapError(
-            f"{config.data_dir} belongs to another cluster ({found}). Use that cluster's peers, or"
-            " another directory. To carry the data over, restore a snapshot"
+            f"{config.data_dir} belongs to another cluster ({members}). Use that cluster's peers,"
+            " or another directory. To carry the data over, restore a snapshot"
         )
 
 

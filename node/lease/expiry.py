@@ -22,6 +22,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily
@@ -31,6 +32,7 @@ from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest,
 from esker.node.apply.lease_expiry import LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
 from esker.node.config.settings import NodeConfig
+from esker.node.lease.downtime import load_leases, save_leases
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
@@ -109,6 +111,7 @@ class LeaseClock(Feature):
     - `_ended`: per expired lease, an event that its renewals wait on. It is set when the lease is
       revoked, or when its expiry is no longer certain.
     - `_proved_pauses`: the pause count when a quorum last confirmed this member's leadership.
+    - `_overdue`: the leases that have expired while this member was stopped (`downtime.py`).
     - `_revoking`: the number of revokes in flight.
     """
 
@@ -125,7 +128,9 @@ class LeaseClock(Feature):
         self.renewed_total = self.expired_total = 0
         self._config = config
         self._consensus = consensus
-        self._lessor = replica.applier.lessor
+        self._lessor, self._members = replica.applier.lessor, replica.applier.members
+        self._file = Path(config.data_dir, "member", "leases")
+        self._overdue: list[int] = []
         self._ended: dict[int, asyncio.Event] = {}
         late_ms = max(_LATE_HEARTBEATS * config.heartbeat_interval, _LATE_MS)
         self._time = RunningTime(seconds, late_ms, self._paused)
@@ -155,7 +160,24 @@ class LeaseClock(Feature):
         begun = self.now()
         self._proved_pauses = self._time.pauses
         leases, extend = self._lessor.all(), self._config.election_timeout
-        self._promote(LongWork(self.expiry.promote(leases, begun, extend)), term, begun)
+        left = load_leases(self._file, self._members.origin, term) if self._counts_downtime else {}
+        self._overdue = [number for number, ms in left.items() if ms <= 0]
+        self._promote(LongWork(self.expiry.promote(leases, begun, extend, left)), term, begun)
+
+    @property
+    def _counts_downtime(self) -> bool:
+        return self._config.is_embedded and len(self._members.list()) == 1
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether clients could still see leases that have expired while it was stopped."""
+        is_starting = self._counts_downtime and not self.expiry.leading
+        return is_starting or any(map(self._lessor.exists, self._overdue))
+
+    def save(self) -> None:
+        """Call this at a clean stop, once the clients are gone."""
+        if self._counts_downtime and self.expiry.leading:
+            save_leases(self._file, self._members.origin, self.term, self.expiry.left(self.now()))
 
     def _promote(self, work: LongWork[None], term: int, begun: int) -> None:
         """Load the leases into `expiry`, one slice per loop iteration. They do not age meanwhile,

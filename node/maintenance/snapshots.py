@@ -15,7 +15,6 @@ import errno
 import logging
 import os
 import shutil
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
@@ -25,6 +24,7 @@ from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.view import Copy
 from esker.node.maintenance import converter
+from esker.node.runtime import interpreter
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
 from esker.objects.units import human_bytes
@@ -40,7 +40,7 @@ FREE_BYTES = 8 << 20
 
 T = TypeVar("T")
 
-_CONVERTER = (sys.executable, "-P", "-m", converter.__name__)
+_CONVERTER = interpreter.command(converter.__name__)
 
 
 class Snapshots:

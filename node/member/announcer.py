@@ -28,12 +28,18 @@ class Announcer(Feature):
         self._announce(self._progress._replace(is_listening=True))
         return port
 
+    def waiting(self, advice: Advice) -> None:
+        problem = f"it is {advice.reason}. {advice.text}" if advice.is_final else ""
+        self._announce(self._progress._replace(problem=problem))
+
     def follow(self, parts: Parts) -> None:
         self._parts = parts
         parts.features.append(self)
 
     def serving(self) -> None:
-        self._announce(self._observed(self._progress._replace(is_listening=True, is_serving=True)))
+        self._announce(
+            self._observed(self._progress._replace(is_listening=True, is_serving=True, problem=""))
+        )
 
     def sweep(self) -> None:
         self._announce(self._observed(self._progress))

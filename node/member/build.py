@@ -186,7 +186,7 @@ class Builder:
             alert=alert,
         )
         scaling = None
-        if config.cluster_spec:
+        if config.cluster_spec or self._source.spec:
             scaling = Scaling(
                 self._source,
                 parts.consensus,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from esker.node.config.settings import NodeConfig
+from esker.node.identity.advice import Advice
 from esker.node.identity.start import Memory, Restart
 from esker.node.member.build import Builder
 from esker.node.member.run import RunningMember
@@ -22,6 +23,7 @@ async def run_member(
     opened: Callable[[RunningMember], None],
     serving: Callable[[], None] = lambda: None,
     stopped: Callable[[], None] = lambda: None,
+    waiting_for: Callable[[Advice], None] = lambda _: None,
     memory: Memory | None = None,
 ) -> None:
     """Run a member until `shutdown`. Call `opened` before it joins Raft, `serving` once it accepts
@@ -30,7 +32,7 @@ async def run_member(
     Raises Restart, BootstrapError with advice, or whatever stopped the member.
     """
     config = with_auto_tls(config)
-    waiting = Waiting(config, seams.waiting_port)
+    waiting = Waiting(config, seams.waiting_port, waiting_for)
     builder = Builder(config, seams, shutdown, waiting, memory or Memory())
     start = builder.start
     try:

@@ -43,6 +43,7 @@ from esker.node.space.alarm import SpaceAlarm
 from esker.node.space.auto_compactor import AutoCompactor, new_policy
 from esker.node.space.auto_defrag import AutoDefrag
 from esker.node.space.diagnosis import SpaceDiagnosis
+from esker.node.space.live_policy import ByLiveData
 from esker.node.space.meter import Meter
 from esker.node.space.policy import BySpace
 from esker.node.space.prefix_quotas import PrefixQuotaMonitor
@@ -109,6 +110,8 @@ def compose(
     quota = Quota(config.quota_backend_bytes, applier.quota, by_space=config.auto_compacts)
     by_space = _by_space(config, replica, quota)
     by_retention = new_policy(*config.compaction, loop.time() * 1e3, replica.store.current_rev)
+    if config.auto_compaction_mode == "live":
+        by_retention = ByLiveData(replica, config.auto_compaction_undo_window)
     admission = _admission(config, replica, quota, by_space)
     own = identity.member_id
     consensus = Consensus(

@@ -34,6 +34,7 @@ log = logging.getLogger("esker.member")
 
 _SWEEP_SECONDS = 0.05
 _PUBLISH_WAIT_SECONDS = 5.0
+_CATCH_UP_SECONDS = 2.0
 _POLL_SECONDS = 0.25
 _FOR_A_COPY = Advice(
     "a copy of the data from the leader",
@@ -96,6 +97,7 @@ class RunningMember:
                     # transfers leadership.
                     parts.watches.internal.stop()
                     await self.port.stop()
+                    parts.leases.clock.save()
                     if self.scaling is not None:
                         await self._until_left(tasks.create_task(self.scaling.leave()))
                 for task in running:
@@ -147,6 +149,7 @@ class RunningMember:
         parts, config = self.parts, self.parts.config
         try:
             await self._wait_for_state()
+            await wait_until_true(lambda: not parts.leases.clock.is_catching_up, _CATCH_UP_SECONDS)
             if config.initial_corrupt_check:
                 await parts.corruption_check.check_at_start()
             if self.step_down.begun:

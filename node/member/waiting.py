@@ -52,7 +52,13 @@ class Waiting:
     - `_advice_at`: when to log `_advice`. `_salvaged`: what followed its text the last time.
     """
 
-    def __init__(self, config: NodeConfig, open_port: OpenPort) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        open_port: OpenPort,
+        observe: Callable[[Advice], None] = lambda _: None,
+    ) -> None:
+        self._observe = observe
         self._config = config
         self._open_port = open_port
         self._now = asyncio.get_running_loop().time
@@ -70,6 +76,7 @@ class Waiting:
         if self._since is None or advice.state != self._advice.state or not advice.text:
             self._advice_at, self._salvaged = now + ADVICE_SECONDS, ""
         self._advice = advice
+        self._observe(advice)
         if self._since is None:
             self._since = now
         if self._port is None and now >= self._since + PORT_SECONDS:

@@ -63,13 +63,15 @@ class Scaling(Feature):
             if spec is not None and spec != known:
                 known = spec
                 members = self.members.list()
-                if members and not any(spec.lists(member) for member in members):
+                is_listed = any(map(spec.lists, members)) or self.description().name in spec.members
+                if members and not is_listed:
                     log.warning(
                         "the cluster spec lists no member of this cluster, so the processes in it"
                         " cannot find it. To move, list both the old and the new members first"
                     )
             if (spec := self.source.current) and self.consensus.is_leader:
                 try:
+                    await self._move_if_alone(spec)
                     await self._add_next(spec)
                     await self._remove_next(spec)
                 except errors.ApplyError as error:
@@ -101,6 +103,13 @@ class Scaling(Feature):
                     )
                     return
                 await asyncio.sleep(STEP_SECONDS)
+
+    async def _move_if_alone(self, spec: Spec) -> None:
+        """A lone member may have had no peer port so far, and nobody needs to agree."""
+        members = self.members.list()
+        urls = spec.members.get(self.description().name) if len(members) == 1 else None
+        if urls and urls_of(members).isdisjoint(urls):
+            await self.changes.update(members[0].ID, urls, CLUSTER)
 
     async def _add_next(self, spec: Spec) -> None:
         members = self.members.list()

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from esker.node.config import values
 from esker.node.net.tls import Tls
 from esker.node.net.tls_listener import BACKLOG, TlsListener, listen_tls
+from esker.protocol.unix_sockets import short_path
 from esker.raft.net.sockets import dual_stack_socket
 
 
@@ -76,7 +77,8 @@ def _unix_socket(path: str) -> socket.socket:
         os.unlink(path)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        listening.bind(path)
+        with short_path(path) as short:
+            listening.bind(short)
         listening.listen(BACKLOG)
         listening.setblocking(False)
     except OSError:

@@ -21,7 +21,9 @@ def peer_sockets(config: NodeConfig) -> Sockets:
     if listener is None or dialer is None:
         return PlainSockets()
     check = None if config.peer_skip_client_san_verification else AddressCheck()
-    return TlsSockets(listener, dialer, check, source=source_address(config))
+    return TlsSockets(
+        listener, dialer, check, source=source_address(config), is_forced=bool(config.secrets)
+    )
 
 
 def source_address(config: NodeConfig) -> str:
@@ -57,24 +59,31 @@ class TlsSockets(PlainSockets):
     and check the other's name before any Raft traffic.
 
     `check` is for the addresses of incoming connections, and `source` is that of outgoing ones.
+    With `is_forced`, http URLs use TLS too.
     """
 
     def __init__(
-        self, listener: Tls, dialer: Tls, check: AddressCheck | None = None, source: str = ""
+        self,
+        listener: Tls,
+        dialer: Tls,
+        check: AddressCheck | None = None,
+        source: str = "",
+        *,
+        is_forced: bool = False,
     ) -> None:
-        self._check = check
+        self._check, self._is_forced = check, is_forced
         self._source = (source, 0) if source else None
         self._listener = listener
         self._dialer = dialer
         self.roles = listener, dialer
 
     async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
-        if not url.tls:
+        if not (url.tls or self._is_forced):
             return await super().listen(url, new_protocol)
         return await listen_tls(self._listener, new_protocol, url.host, url.port, check=self._check)
 
     async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
-        if not url.tls:
+        if not (url.tls or self._is_forced):
             return await super().connect(url, new_protocol)
         transport = await self._handshake(url)
         why = self._dialer.name_mismatch(certificate_of(transport))

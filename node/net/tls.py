@@ -21,6 +21,7 @@ from esker.node.config.ciphers import OPENSSL_NAMES
 from esker.node.config.settings import NodeConfig
 from esker.node.net.tls_alert import ListenerContext
 from esker.node.net.tls_expiry import read_expiry
+from esker.protocol.secret import secure
 from esker.protocol.tls_trust import configure_trust, presented_serials
 
 log = logging.getLogger("esker.tls")
@@ -158,6 +159,10 @@ class Tls:
             if self._purpose == ssl.Purpose.CLIENT_AUTH
             else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         )
+        context.set_alpn_protocols(self._protocols)
+        if config.secrets:
+            secure(context, config.secrets)
+            return context
         try:
             configure_trust(context, ca_file)
         except OSError as error:
@@ -176,7 +181,6 @@ class Tls:
             # to hide its revoked intermediate CA.
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
-        context.set_alpn_protocols(self._protocols)
         context.check_hostname = context.check_hostname and self._required
         context.verify_mode = ssl.CERT_REQUIRED if self._required else ssl.CERT_NONE
         context.minimum_version = _VERSIONS[config.tls_min_version]
@@ -196,7 +200,7 @@ def client_listener(
 
     `protocols` are in order of preference. A proxy that offers both needs h2 to carry gRPC.
     """
-    if not config.cert_file:
+    if not (config.cert_file or config.secrets):
         return None
     required = config.client_cert_auth or bool(config.trusted_ca_file)
     return Tls(config, "", ssl.Purpose.CLIENT_AUTH, required=required, protocols=protocols)
@@ -206,7 +210,7 @@ def peer_listener(config: NodeConfig) -> Tls | None:
     """Return the TLS configuration for https peer URLs, or None without a certificate. Setting
     --peer-trusted-ca-file makes peer certificates mandatory.
     """
-    if not config.peer_cert_file:
+    if not (config.peer_cert_file or config.secrets):
         return None
     required = config.peer_client_cert_auth or bool(config.peer_trusted_ca_file)
     return Tls(config, "peer-", ssl.Purpose.CLIENT_AUTH, required=required)
@@ -216,7 +220,7 @@ def peer_dialer(config: NodeConfig) -> Tls | None:
     """Return the TLS configuration for connecting to https peers, or None without a certificate.
     The peer's certificate is verified unless --peer-auto-tls is set.
     """
-    if not config.peer_cert_file:
+    if not (config.peer_cert_file or config.secrets):
         return None
     return Tls(config, "peer-", ssl.Purpose.SERVER_AUTH, required=not config.peer_auto_tls)
 

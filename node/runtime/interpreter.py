@@ -1,5 +1,5 @@
 """Tunes CPython for short pauses, since a pause delays both clients and heartbeats. Also builds the
-environment for child interpreters.
+command and the environment for child interpreters.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ import ctypes
 import gc
 import os
 import sys
+import sysconfig
 from contextlib import suppress
 from importlib.resources import files
 from pathlib import Path
@@ -51,7 +52,24 @@ def settle() -> None:
     gc.freeze()
 
 
+def command(module: str) -> tuple[str, ...]:
+    """Return the command that runs a module in this environment. Use it with `environment`.
+
+    -P keeps the working directory off sys.path, where it could shadow our imports.
+    """
+    python = sys.executable or ""
+    if not os.path.basename(python).lower().startswith(("python", "pypy")):
+        # A server such as uWSGI has embedded Python, and named itself.
+        python = os.path.join(sys.exec_prefix, "bin", f"python{sysconfig.get_python_version()}")
+    return python, "-P", "-m", module
+
+
 def environment() -> dict[str, str]:
-    """Return the environment for a child process that runs this copy of esker, installed or not."""
-    paths = [str(Path(str(files("esker"))).resolve().parent), os.environ.get("PYTHONPATH", "")]
+    """Return the environment for a child process that runs this copy of esker, installed or not.
+
+    The standard library stays first, or an old backport beside esker would replace a module of it.
+    """
+    own = str(Path(str(files("esker"))).resolve().parent)
+    given = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+    paths = dict.fromkeys([sysconfig.get_path("stdlib"), own, *given])
     return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, paths))}

@@ -24,12 +24,16 @@ class Progress(NamedTuple):
     - `is_serving`: it accepts clients. This is when it tells systemd that it is ready.
     - `is_ready`: it is also a voter, with a leader.
     - `others`: the client URLs of the other members.
+    - `problem`: why it will not serve without an operator, and what to do.
+
+    The parent may be of an earlier release, so add fields only at the end.
     """
 
     is_listening: bool = False
     is_serving: bool = False
     is_ready: bool = False
     others: Sequence[str] = ()
+    problem: str = ""
 
 
 class Lifeline:

@@ -8,17 +8,17 @@ so the work is done by a child process (`esker.objects`), one at a time.
 from __future__ import annotations
 
 import asyncio
-import sys
 
 import msgspec
 
 from esker import objects
 from esker.node.apply.requests import Caller
+from esker.node.runtime import interpreter
 from esker.node.runtime.children import run_child
 from esker.protocol.console_messages import DescribeRequest, DescribeResponse
 from esker.protocol.errors import AnalysisFailed, InvalidArgument, TooManyRequests
 
-COMMAND = (sys.executable, "-P", "-m", objects.__name__)
+COMMAND = interpreter.command(objects.__name__)
 VALUES_MAX = 32
 """The console compares eleven revisions at a time."""
 CALLS_MAX = 8

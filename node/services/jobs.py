@@ -7,7 +7,6 @@ the caller, so permissions, quotas and the limits on clients apply to all that i
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from esker.node.apply.requests import Caller
+from esker.node.runtime import interpreter
 from esker.node.runtime.children import run_child
 from esker.protocol.console_messages import JobRequest, JobResponse
 from esker.protocol.errors import InvalidArgument, TooManyRequests
@@ -25,7 +25,7 @@ from esker.protocol.status import HTTP_STATUS, INTERNAL, RequestFailed
 if TYPE_CHECKING:  # A member must not load the client, but import-linter has to see this.
     import esker.ctl.ui.jobs  # noqa: F401
 
-COMMAND = (sys.executable, "-P", "-m", "esker.ctl.ui.jobs")
+COMMAND = interpreter.command("esker.ctl.ui.jobs")
 JOBS_MAX = 2
 
 

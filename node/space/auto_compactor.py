@@ -1,8 +1,8 @@
 """Automatic compaction, without which the database grows with every write.
 
-A `Policy` decides when to compact and to which revision: `Periodic`, `ByRevision`, or
-`policy.BySpace`, which also runs beside the other two. Policies read no clock; `AutoCompactor`
-passes them the current revision and the monotonic time in milliseconds.
+A `Policy` decides when to compact and to which revision: `Periodic`, `ByRevision`,
+`live_policy.ByLiveData`, or `policy.BySpace`, which also runs beside the others. Policies read no
+clock; `AutoCompactor` passes them the current revision and the monotonic time in milliseconds.
 
 Every member samples the revision, but as a rule only the leader proposes compactions.
 

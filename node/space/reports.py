@@ -14,12 +14,12 @@ import asyncio
 import json
 import os
 import re
-import sys
 from collections.abc import Callable, Mapping
 
 from esker import analyzer
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.store import Store
+from esker.node.runtime import interpreter
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.node.runtime.children import run_child
 from esker.node.runtime.feature import Feature
@@ -132,7 +132,7 @@ class SpaceReports(Feature):
             analysis.ended.set()
 
     async def _analyze(self, prefix: bytes, analysis: Analysis) -> bytes | AnalysisFailed:
-        command = (sys.executable, "-P", "-m", analyzer.__name__, self._data_dir, prefix.hex())
+        command = (*interpreter.command(analyzer.__name__), self._data_dir, prefix.hex())
         try:
             ended = await run_child(
                 (*command, json.dumps(self._settings())), on_output=analysis.read_progress

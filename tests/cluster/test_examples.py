@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 from datetime import datetime
-from itertools import pairwise
-from urllib.request import Request, urlopen
+from itertools import count, pairwise
+from pathlib import Path
+from urllib.parse import urlsplit
+from urllib.request import ProxyHandler, Request, build_opener, urlopen
 
 import pytest
 
 import esker
+from tests.chaos.namespaces import Namespaces
 from tests.cluster.harness import ROOT, free_port, wait_until
 
 
@@ -44,10 +50,11 @@ def test_the_worker_in_the_readme(start):
 
 
 def test_the_shop_loses_nothing_when_its_leader_is_killed(start, tmp_path):
-    ports, peer_ports = {name: free_port() for name in "abc"}, [free_port() for _ in range(3)]
+    ports = {name: free_port() for name in "abc"}
+    peers = {name: f"127.0.0.1:{free_port()}" for name in ports}
 
     def replica(name):
-        options = ["--port", ports[name], "--every", 1, "--peer-ports", *peer_ports]
+        options = ["--port", ports[name], "--every", 1, "--peers", *peers.values()]
         return start(ROOT / "examples/shop.py", name, *options)
 
     def ask(name, path, body=None):
@@ -80,9 +87,8 @@ def test_the_shop_loses_nothing_when_its_leader_is_killed(start, tmp_path):
     reports = status(leader)["reports"]
     wait_until("more reports", lambda: status(leader)["reports"] > reports + 1)
 
-    peers = {name: f"127.0.0.1:{port}" for name, port in zip(ports, peer_ports, strict=True)}
     with (
-        esker.serve(tmp_path / "data/shop-a", name="a", peers=peers) as member,
+        esker.serve(tmp_path / "data/shop-a", name="a", peers=peers, log_level="info") as member,
         member.connect_blocking(namespace="shop/") as kv,
     ):
         assert {pair.version for pair in kv.range("orders/", prefix=True)} == {2}
@@ -91,3 +97,75 @@ def test_the_shop_loses_nothing_when_its_leader_is_killed(start, tmp_path):
     times = [datetime.fromisoformat(pair.key.decode().partition("@")[2]) for pair in reports[:-2]]
     assert {(later - earlier).seconds for earlier, later in pairwise(times)} == {1}
     assert {pair.version for pair in reports} == {1}
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+@pytest.mark.timeout(300)
+def test_no_request_fails_in_a_rolling_deploy_and_a_stranger_gets_nothing(tmp_path):
+    def release(name, version, secret="s" * 32, **options):
+        """Each version has its own environment, setting and HTTP port."""
+        python = tmp_path / f"v{version}" / Path(sys.executable).relative_to(sys.prefix)
+        given = [f"--host={hosts[name]}", f"--port={8000 + version}", "--peers"]
+        given += [f"{hosts[each]}:2380" for each in options.get("peers", "abc")]
+        given += [f"--log-level={'info' if version == 1 else 'warn'}"]
+        command = [python, ROOT / "examples/shop.py", options.get("poses_as", name), *given]
+        process = subprocess.Popen(
+            [*network.prefix(name), *command],
+            cwd=tmp_path / name,
+            env={**os.environ, "PYTHONPATH": str(ROOT), "SHOP_SECRET": secret},
+        )
+        stack.callback(stack.enter_context(process).kill)
+        return process
+
+    def ask(name, version, path, body=None):
+        url, method = f"http://{hosts[name]}:{8000 + version}/{path}", "PUT" if body else "GET"
+        with build_opener(ProxyHandler({})).open(
+            Request(url, body, method=method), None, 60
+        ) as got:
+            return got.read().decode()
+
+    def is_up(name, version):
+        with suppress(OSError):
+            return ask(name, version, "status")
+
+    def customer(name):
+        for number in count():
+            with turns[name]:  # A load balancer drains the old version before it is stopped.
+                ask(name, versions[name], f"orders/{name}{number}", b"socks")
+                assert ask(name, versions[name], f"orders/{name}{number}").endswith("socks")
+            if is_done.wait(0.05):
+                break
+        return f"orders/{name}{number}"
+
+    with ExitStack() as stack:
+        network = stack.enter_context(closing(Namespaces(dict)))
+        hosts = {name: urlsplit(network.place(name)[1]).hostname for name in "abcd"}
+        for name in hosts:
+            (tmp_path / name).mkdir()
+        for version in (1, 2):
+            (tmp_path / f"v{version}").symlink_to(sys.prefix)
+        old, versions = {name: release(name, 1) for name in "abc"}, dict.fromkeys("abc", 1)
+        wait_until("all serve", lambda: all(is_up(name, 1) for name in old))
+        for name in old:
+            ask(name, 1, "flags/open", b"true")
+        stranger = release("d", 1, "x" * 32, poses_as="c", peers="abd")
+
+        turns, is_done = {name: threading.Lock() for name in old}, threading.Event()
+        pool = stack.enter_context(ThreadPoolExecutor())
+        stack.callback(is_done.set)
+        customers = [pool.submit(customer, name) for name in old]
+        for name, process in old.items():
+            release(name, 2)
+            wait_until("the new version", lambda name=name: is_up(name, 2))
+            with turns[name]:
+                versions[name] = 2
+            process.terminate()
+            assert process.wait(60) == 0
+        (tmp_path / "v1").unlink()
+        is_done.set()
+        for last in [each.result() for each in customers]:
+            wait_until("the last order", lambda last=last: ask("a", 2, last) == "done: socks")
+
+        assert stranger.poll() is None and not is_up("d", 1)
+        assert (tmp_path / "d/data/shop-c/serve/control").exists()
+        assert not (tmp_path / "d/data/shop-c/member/backend/CURRENT").exists()

@@ -105,8 +105,9 @@ async def test_data_outlives_the_block(tmp_path: Path, caplog: pytest.LogCapture
 def test_a_lone_member_is_private_and_small(tmp_path: Path, name: str) -> None:
     with esker.serve(tmp_path / name) as member, member.connect_blocking() as kv:
         kv.put("color", "red")
-        folder = Path(member.endpoint.removeprefix("unix://")).parent
-        assert folder.resolve() == tmp_path / name / "serve"
+        with esker.connect_blocking(member.endpoint) as other:
+            assert other.get("color")
+        folder = tmp_path / name / "serve"
         assert stat.S_IMODE(folder.stat().st_mode) == 0o700
         files = {os.path.realpath(each) for each in Path(f"/proc/{member.pid}/fd").iterdir()}
         tcp = [
@@ -115,7 +116,7 @@ def test_a_lone_member_is_private_and_small(tmp_path: Path, name: str) -> None:
             for line in each.read_text().splitlines()
         ]
         assert not [line for line in tcp if any(f"[{line.split()[9]}]" in each for each in files)]
-    assert not folder.is_symlink()
+    assert not list(folder.iterdir())  # `shutil.copytree` would fail on a socket.
     assert sum(each.stat().st_size for each in tmp_path.rglob("*")) < 3 << 20
 
 
@@ -188,12 +189,6 @@ def test_a_port_in_use_raises_without_a_quorum(tmp_path: Path, kind: str) -> Non
         esker.serve(tmp_path, name="a", peers=peers, listen_client_urls=url).start()
 
 
-def test_a_lone_members_directory_is_not_part_of_a_cluster(tmp_path: Path) -> None:
-    esker.serve(tmp_path / "a", name="a").start().close()
-    with pytest.raises(esker.ServeError, match="belongs to another cluster"):
-        three(tmp_path)[0].start()
-
-
 def test_a_lone_member_is_restored_from_a_snapshot(tmp_path: Path) -> None:
     def eskerctl(*arguments: str) -> None:
         subprocess.run([sys.executable, "-m", "esker.ctl", *arguments], cwd=ROOT, check=True)
@@ -209,16 +204,6 @@ def test_a_lone_member_is_restored_from_a_snapshot(tmp_path: Path) -> None:
     eskerctl("snapshot", "restore", file, f"--data-dir={data}", *peer)
     with esker.serve(data) as member, member.connect_blocking() as kv:
         assert kv.get("color").value == b"red"
-
-
-def test_conflicting_settings_raise_and_do_no_harm(tmp_path: Path) -> None:
-    with esker.serve(tmp_path, max_txn_ops=9) as member:
-        pid = member.pid
-        with pytest.raises(esker.ServeError, match="--max-txn-ops is 9 there and not set here"):
-            esker.serve(tmp_path).start()
-        with esker.serve(tmp_path, max_txn_ops=9) as again:
-            assert again.pid == pid
-        assert is_running(pid)
 
 
 def test_the_member_outlives_the_thread_that_started_it(tmp_path: Path) -> None:
@@ -280,7 +265,7 @@ async def test_three_members(tmp_path: Path, caplog: pytest.LogCaptureFixture) -
             await member.ready()
         await clients[0].put("color", "red")
         wait_until("all know each other", lambda: all(len(kv.endpoints) == 3 for kv in clients))
-        assert [kv.endpoints[0] for kv in clients] == [member.endpoint for member in members]
+        assert members[0].endpoint in clients[1].endpoints
 
         states = [await kv.call(rpcs.STATUS) for kv in clients]
         leader = next(n for n, each in enumerate(states) if each.leader == each.header.member_id)

@@ -9,13 +9,14 @@ import shutil
 import subprocess
 import sys
 import tomllib
+from itertools import chain
 
 from tests.tidy.source import ROOT
 
 BUILD = runpy.run_path(str(ROOT / "esker-client/hatch_build.py"))
 FULL = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 CLIENT = tomllib.loads((ROOT / "esker-client/pyproject.toml").read_text())["project"]
-REQUIREMENTS = CLIENT["dependencies"] + CLIENT["optional-dependencies"]["dns"]
+REQUIREMENTS = [*CLIENT["dependencies"], *chain(*CLIENT["optional-dependencies"].values())]
 DISTRIBUTIONS = {"dns": "dnspython", "google": "protobuf", "mypy_extensions": "mypy-extensions"}
 
 

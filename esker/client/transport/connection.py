@@ -19,7 +19,7 @@ from weakref import WeakSet
 
 from esker.client.errors import InvalidSettings, Unreachable, ambiguous
 from esker.client.runtime.forks import Home
-from esker.client.settings import Address, Settings, log
+from esker.client.settings import DIRECTORY, Address, Settings, log
 from esker.client.transport.statuses import error_in, error_of_http_status
 from esker.client.transport.stream import Inbox, Stream
 from esker.client.transport.tls import describe_failure, make_context
@@ -29,6 +29,7 @@ from esker.protocol.http2.events import Data, GoAway, Headers, Reset
 from esker.protocol.http2.frames import ErrorCode, Kind
 from esker.protocol.http2.headers import Fields
 from esker.protocol.http2.sender import NO_TRAILERS
+from esker.protocol.unix_sockets import short_path
 
 WAITING = "the member is waiting, and serves no clients; `eskerctl doctor` says why"
 """The reason in an Unreachable for a member that does not have its cluster's state."""
@@ -124,7 +125,9 @@ class Connection(asyncio.BufferedProtocol):
                     transport.abort()
                     raise
         except (OSError, UnicodeError, InvalidSettings) as error:  # UnicodeError: a bad host name.
-            raise connection.unreachable(describe_failure(error)) from error
+            is_unserved = endpoint.startswith(DIRECTORY) and isinstance(error, FileNotFoundError)
+            reason = "no program serves this directory" if is_unserved else describe_failure(error)
+            raise connection.unreachable(reason) from error
         if connection.failure:
             raise connection.unreachable(connection.failure)
         return connection
@@ -132,13 +135,13 @@ class Connection(asyncio.BufferedProtocol):
     async def _connect(self) -> asyncio.Transport:
         host, port, is_tls, path = self._address
         context = make_context(self.settings, "h2") if is_tls else None
-        if path:
+        if not path:
+            return (await self.loop.create_connection(lambda: self, host, port, ssl=context))[0]
+        with short_path(path) as short:
             opening = self.loop.create_unix_connection(
-                lambda: self, path, ssl=context, server_hostname=host if is_tls else None
+                lambda: self, short, ssl=context, server_hostname=host if is_tls else None
             )
-        else:
-            opening = self.loop.create_connection(lambda: self, host, port, ssl=context)
-        return (await opening)[0]
+            return (await opening)[0]
 
     @property
     def is_usable(self) -> bool:

@@ -7,6 +7,7 @@ import ssl
 
 from esker.client.errors import InvalidSettings
 from esker.client.settings import Settings
+from esker.protocol.secret import secure
 from esker.protocol.tls_trust import configure_trust
 
 
@@ -21,6 +22,12 @@ def make_context(settings: Settings, protocol: str) -> ssl.SSLContext:
         _check_readable(path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols([protocol])
+    if settings.secrets:
+        try:
+            secure(context, settings.secrets)
+        except ImportError as error:
+            raise InvalidSettings("a secret needs `pip install esker-client[secret]`") from error
+        return context
     try:
         configure_trust(context, settings.cacert)
     except ssl.SSLError as error:
@@ -97,5 +104,6 @@ def _describe_tls_error(error: ssl.SSLError | ConnectionError) -> str:
         return CLOSED
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"the server's certificate is not valid: {error.verify_message}"
-        return f"{text} (pass the CA with --cacert)" if "issuer" in text or "self" in text else text
+        hint = "pass the CA with --cacert, or the secret that it has"
+        return f"{text} ({hint})" if "issuer" in text or "self" in text else text
     return _ALERTS.get(error.reason or "", str(error.reason or error))

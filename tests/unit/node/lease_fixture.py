@@ -60,11 +60,17 @@ class FakeServer:
         self.reads: list[Any] = []
         self.now = 1000.0
         config: Any = SimpleNamespace(
-            lease_checkpoint_ms=10_000, election_timeout=election_ms, heartbeat_interval=100
+            lease_checkpoint_ms=10_000,
+            election_timeout=election_ms,
+            heartbeat_interval=100,
+            data_dir="",
+            is_embedded=False,
         )
         consensus: Any = self
         replica: Any = SimpleNamespace(
-            applier=SimpleNamespace(lessor=self.lessor), role_observers=[], term_observers=[]
+            applier=SimpleNamespace(members=None, lessor=self.lessor),
+            role_observers=[],
+            term_observers=[],
         )
         peers: Any = self.peer_rpc
         self.leases = Leases(config, consensus, replica, peers, seconds=lambda: self.now)

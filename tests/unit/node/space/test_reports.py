@@ -122,7 +122,7 @@ async def test_a_running_analysis_shows_its_progress_and_ends_with_the_member(
     slow = tmp_path / "slow"
     slow.write_text(f"#!/bin/sh\necho $$ > {tmp_path}/pid\necho 7\necho 42\nexec sleep 600\n")
     slow.chmod(0o700)
-    monkeypatch.setattr(space_reports.sys, "executable", str(slow))
+    monkeypatch.setattr(space_reports.interpreter, "command", lambda _: (str(slow),))
     monkeypatch.setattr(space_reports, "PROGRESS_SECONDS", 0.01)
     response = 0, b""
     while response != (42, b""):

@@ -1,0 +1,225 @@
+"""An embedded member over the life of an application: deploys, growth, downtime and a full disk."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+import esker
+from esker.client import LockBusy, Rejected, messages, op, rpcs
+from tests.cluster.harness import ROOT, free_port, wait_until
+from tests.package.test_serve import is_running
+
+SECRET, NEWER = "s" * 32, "n" * 32
+
+
+def eskerctl(*arguments: str, cwd: Path = ROOT, **variables: str) -> subprocess.CompletedProcess:
+    command = [sys.executable, "-m", "esker.ctl", *arguments]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT), **variables}
+    return subprocess.run(
+        command, cwd=cwd, env=environment, capture_output=True, text=True, check=False
+    )
+
+
+def new_peers(names: str = "abc") -> dict[str, str]:
+    return {name: f"127.0.0.1:{free_port()}" for name in names}
+
+
+def voters(kv) -> list[str]:
+    return sorted(each.name for each in kv.call(rpcs.MEMBER_LIST).members if not each.isLearner)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        ({"name": "a", "peers": {"a": "192.0.2.1:2380"}}, "anyone who reaches http://192.0.2.1"),
+        ({"name": "a", "peers": {"a": "a.invalid:2380"}}, "anyone who reaches http://0.0.0.0"),
+        ({"listen_client_urls": "http://0.0.0.0:2379"}, "anyone who reaches"),
+        ({"secret": "hunter2"}, "has 7 characters"),
+        ({"secret": ""}, "has 0 characters"),
+    ],
+)
+def test_an_open_port_or_a_short_secret_is_refused(tmp_path, arguments, cause) -> None:
+    with pytest.raises(esker.ServeError, match=cause):
+        esker.serve(tmp_path, **arguments)
+
+
+def test_a_secret_closes_the_ports_and_changes_one_replica_at_a_time(tmp_path) -> None:
+    peers, ports = new_peers(), new_peers()
+
+    def start(name, secret):
+        options = {"peers": peers, "listen_client_urls": f"http://{ports[name]}", "secret": secret}
+        return stack.enter_context(esker.serve(tmp_path / name, name=name, **options))
+
+    with ExitStack() as stack:
+        members = {name: start(name, SECRET) for name in peers}
+        members["a"].ready_blocking(60)
+        for options in ({}, {"secret": NEWER}, {"tls": True, "skip_verify": True}):
+            with pytest.raises(esker.client.Unreachable):
+                esker.connect_blocking(ports["a"], retry_timeout=0, **options).get("key")
+        for secret in ([NEWER, SECRET], NEWER):
+            for name, old in members.items():
+                old.close()
+                members[name] = start(name, secret)
+                members[name].ready_blocking(60)
+        assert SECRET not in (command := Path(f"/proc/{members['a'].pid}/cmdline").read_text())
+        assert NEWER not in command
+        health = "endpoint", "health", "--cluster", f"--endpoints={ports['b']}"
+        assert eskerctl(*health, ESKER_SECRET=NEWER).stdout.count("is healthy") == 3
+        assert eskerctl(*health, "--command-timeout=1s", ESKER_SECRET=SECRET).returncode
+
+
+def test_the_member_follows_the_newest_program(tmp_path) -> None:
+    large = [op.put(str(number), "") for number in range(10)]
+    with esker.serve(tmp_path, max_txn_ops=9) as old, old.connect_blocking() as kv:
+        first = old.pid
+        with esker.serve(tmp_path, max_txn_ops=9) as same:
+            assert same.pid == first
+        with kv.lock("held"), esker.serve(tmp_path) as new:
+            assert not is_running(first)
+            assert kv.txn(then=large)
+            second = new.pid
+        wait_until("the older settings are back", lambda: old.pid not in (0, second))
+        with pytest.raises(Rejected, match="too many operations"):
+            kv.txn(then=large)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [({"name": "b"}, "serves it as 'a'"), ({"name": "a", "no_such_flag": 1}, "unknown flag")],
+)
+def test_a_newer_program_that_cannot_work_does_no_harm(tmp_path, arguments, cause) -> None:
+    with esker.serve(tmp_path, name="a") as member, member.connect_blocking() as kv:
+        with pytest.raises(esker.ServeError, match=cause):
+            esker.serve(tmp_path, **arguments).start()
+        member.ready_blocking(60)
+        kv.put("color", "red")
+
+
+def test_a_pruned_release_takes_nothing_with_it(tmp_path) -> None:
+    (release := tmp_path / "release").symlink_to(sys.prefix)
+    python, data = release / Path(sys.executable).relative_to(sys.prefix), tmp_path / "kv"
+    code = f"import esker; esker.serve({str(data)!r}).start(); print(flush=True); input()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([python, "-c", code], cwd=ROOT, **pipes) as old:
+        old.stdout.readline()
+        with esker.serve(data) as member, member.connect_blocking(retry_timeout=60) as kv:
+            old.kill()
+            release.unlink()
+            saved = eskerctl("--endpoints=./kv", "snapshot", "save", "backup.db", cwd=tmp_path)
+            assert saved.returncode == 0, saved.stderr
+            os.kill(member.pid, signal.SIGKILL)
+            assert kv.get("color") is None
+    assert "no program serves" in eskerctl(f"--endpoints={data}", "get", "color").stderr
+
+
+def test_it_starts_under_a_server_that_embeds_python_and_beside_a_backport(tmp_path) -> None:
+    (tmp_path / "dataclasses.py").write_text("raise ImportError('a backport')")
+    code = (
+        "import sys; sys.executable = '/bin/false'; import dataclasses, esker;"
+        f"esker.serve({str(tmp_path / 'kv')!r}).start().close()"
+    )
+    setting = f"import os; os.environ['PYTHONPATH'] = {str(tmp_path)!r};"
+    subprocess.run([sys.executable, "-c", setting + code], cwd=ROOT, check=True, timeout=60)
+
+
+def test_a_frozen_program_is_refused(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(esker.ServeError, match="frozen"):
+        esker.serve(tmp_path)
+
+
+def test_leases_age_while_it_is_stopped(tmp_path) -> None:
+    with esker.serve(tmp_path) as member, member.connect_blocking() as kv:
+        for name, ttl in (("short", 3), ("long", 600)):
+            lease = kv.call(rpcs.LEASE_GRANT, messages.LeaseGrantRequest(ttl))
+            kv.put(f"{name}/{lease.ID:x}", "", lease=lease.ID)
+    time.sleep(3)
+    with esker.serve(tmp_path) as member, member.connect_blocking() as kv:
+        with kv.lock("short", wait=0), pytest.raises(LockBusy), kv.lock("long", wait=0):
+            pytest.fail("its lease has time left")
+        assert kv.call(rpcs.LEASE_TIME_TO_LIVE, messages.LeaseTimeToLiveRequest(lease.ID)).TTL < 598
+
+
+def test_one_replica_grows_to_three(tmp_path) -> None:
+    peers = new_peers()
+    with ExitStack() as stack:
+        lone = stack.enter_context(esker.serve(tmp_path / "a"))
+        kv = stack.enter_context(lone.connect_blocking(retry_timeout=60))
+        kv.put("color", "red")
+        members = [
+            stack.enter_context(esker.serve(tmp_path / n, name=n, peers=peers, secret=SECRET))
+            for n in "bac"
+        ]
+        lone.close()
+        wait_until("three voters", lambda: voters(kv) == list(peers))
+        members[1].close()
+        assert members[0].connect_blocking(retry_timeout=60).get("color").value == b"red"
+        health = eskerctl(f"--endpoints={tmp_path / 'b'}", "endpoint", "health", "--cluster")
+        assert (health.stdout.count("is healthy"), health.stderr.count("Skipping")) == (1, 2)
+        doctor = eskerctl(f"--endpoints={tmp_path / 'b'}", "doctor")
+        assert "unreachable" in doctor.stdout and peers["a"] in doctor.stdout
+        assert "no client port" in doctor.stdout + doctor.stderr
+
+
+def test_a_replica_with_data_of_its_own_is_refused_and_keeps_it(tmp_path) -> None:
+    peers = new_peers()
+    for name in "ab":
+        with esker.serve(tmp_path / name) as member, member.connect_blocking() as kv:
+            kv.put("owner", name)
+    with esker.serve(tmp_path / "a", name="a", peers=peers) as first:
+        first.ready_blocking(60)
+        with (
+            esker.serve(tmp_path / "b", name="b", peers=peers) as second,
+            pytest.raises(esker.ServeError, match="sealed"),
+        ):
+            second.ready_blocking(60)
+        assert first.connect_blocking().get("owner").value == b"a"
+    with esker.serve(tmp_path / "b", force_new_cluster=True) as member:
+        assert member.connect_blocking().get("owner").value == b"b"
+
+
+async def test_a_stop_signal_ends_the_wait_for_a_quorum(tmp_path) -> None:
+    """Like uvicorn's, this handler only takes note."""
+    noted = []
+    earlier = signal.signal(signal.SIGTERM, handler := lambda *_: noted.append(True))
+    try:
+        async with esker.serve(tmp_path, name="a", peers=new_peers()) as member:
+            asyncio.get_running_loop().call_later(0.1, signal.raise_signal, signal.SIGTERM)
+            with pytest.raises(esker.ServeError, match="SIGTERM"):
+                await member.ready()
+        assert noted and signal.getsignal(signal.SIGTERM) is handler
+    finally:
+        signal.signal(signal.SIGTERM, earlier)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="mounting a small disk needs root")
+async def test_a_full_disk_raises_until_there_is_room(tmp_path) -> None:
+    def run(*command):
+        subprocess.run([*command, tmp_path], check=True)
+
+    run("mount", "-t", "tmpfs", "-o", "size=20m", "tmpfs")
+    try:
+        async with esker.serve(tmp_path / "kv") as member, member.connect(retry_timeout=1) as kv:
+            await member.ready()
+            written = 0
+            with pytest.raises(esker.ServeError, match="No space left"):
+                async with asyncio.timeout(60):
+                    waiting = asyncio.create_task(member.wait())
+                    while not waiting.done():
+                        with suppress(esker.client.Error):
+                            await kv.put(f"key/{written}", os.urandom(100_000))
+                            written += 1
+                    await waiting
+            run("mount", "-o", "remount,size=200m")
+            assert await kv.with_options(retry_timeout=60).count("key/", prefix=True) >= written
+    finally:
+        run("umount", "--lazy")
