@@ -62,6 +62,7 @@ from esker.client.errors import (
     RoleExists,
     RoleNotFound,
     RootRoleMissing,
+    ScheduleAhead,
     TooManyRequests,
     Unavailable,
     UnhealthyCluster,
@@ -78,6 +79,7 @@ from esker.client.recipes.locks import Lock
 from esker.client.recipes.mirror_content import Snapshot, View
 from esker.client.recipes.mirrors import Mirror
 from esker.client.recipes.queues import Job, Queue
+from esker.client.recipes.schedules import Schedule, read_schedule
 from esker.client.recipes.ticks import Tick
 from esker.client.settings import Settings
 from esker.client.transport.call import Call
@@ -136,6 +138,8 @@ __all__ = [
     "RoleExists",
     "RoleNotFound",
     "RootRoleMissing",
+    "Schedule",
+    "ScheduleAhead",
     "Settings",
     "Snapshot",
     "Tick",
@@ -155,6 +159,7 @@ __all__ = [
     "discover",
     "messages",
     "op",
+    "read_schedule",
     "rpcs",
 ]
 

@@ -74,6 +74,12 @@ class LockBusy(Error):
     """Another client still held the lock when the time to wait for it was up."""
 
 
+class ScheduleAhead(Error):
+    """A schedule's position is far ahead of the clock: either this clock is wrong, or an earlier
+    holder's was. The message has the command that resets the schedule.
+    """
+
+
 # -- unavailable
 
 

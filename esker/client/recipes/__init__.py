@@ -2,6 +2,7 @@
 
 locks, contenders      locks, semaphores and elections; the keys of those who want one
 leading, ticks         campaigning in the background; a holder's schedule
+schedules              when ticks fall, and what is stored about them
 updates                read-modify-write
 queues, backlog        job queues; their keys, and finding an unclaimed job
 batches                lets concurrent updates, or puts to a queue, share a transaction

@@ -7,6 +7,7 @@ import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import cached_property
+from zoneinfo import ZoneInfo
 
 from esker.client import op
 from esker.client.errors import (
@@ -18,6 +19,7 @@ from esker.client.errors import (
 from esker.client.keys import Claim, KeyClient, Lease
 from esker.client.op import Condition, Data, TxnResult
 from esker.client.recipes.contenders import claims_in, find_leader, nearest
+from esker.client.recipes.schedules import INFIX, Rule
 from esker.client.recipes.ticks import Missed, Tick, ticks
 from esker.protocol.kv import KeyValue
 from esker.protocol.messages import PutRequest, RangeRequest, RangeResponse
@@ -75,21 +77,36 @@ class Lock:
         await self._kv.fenced_by(self.claim).txn(then=[put])
 
     def ticks(
-        self, name: str, *, every: float, offset: float = 0, missed: Missed = "latest"
+        self,
+        name: str,
+        *,
+        cron: str | None = None,
+        tz: str | ZoneInfo | None = None,
+        every: float | None = None,
+        offset: float = 0,
+        missed: Missed = "latest",
     ) -> AsyncIterator[Tick]:
         """Return an endless iterator over the ticks of a schedule, each when it is due.
 
         The schedule's position is stored, so the next holder continues where this one stops. A new
-        schedule starts immediately, with the tick of the current period.
+        schedule waits for its next time with `cron`, and starts immediately with `every`. A changed
+        one continues with its next tick after now, unless that is within half a period of the last.
 
         Args:
             name: The schedule's name. Its position is the key `LOCK.ticks/NAME`.
-            every: The seconds between ticks, which fall on its multiples in Unix time.
-            offset: Seconds to add: with `every=86400`, 10800 means 03:00 UTC.
+            cron: The five fields of a crontab line, such as `0 3 * * *`.
+            tz: The time zone of `cron`, such as `Europe/Berlin`. The default is UTC.
+            every: Instead of `cron`, the seconds between ticks, which fall on its multiples in Unix
+                time.
+            offset: Seconds to add: with `every=3600`, 900 means a quarter past each hour.
             missed: Whether `all` the ticks that are overdue are yielded, or only the `latest`.
+
+        Raises:
+            ScheduleAhead: The position is more than five minutes ahead of this process's clock.
         """
-        key = b"%b.ticks/%b" % (self._name, op.to_bytes(name))
-        return ticks(self._kv, self.claim, key, name, every=every, offset=offset, missed=missed)
+        rule = Rule.of(every=every, offset=offset, cron=cron, tz=tz)
+        key = self._name + INFIX + op.to_bytes(name)
+        return ticks(self._kv, self.claim, key, name, rule=rule, missed=missed)
 
 
 @asynccontextmanager

@@ -6,40 +6,44 @@ Clocks decide only when a tick is offered. Whether it commits depends on that ke
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Literal, get_args
 
 from esker.client import op
+from esker.client.errors import Error, ScheduleAhead
 from esker.client.keys import Claim, KeyClient
+from esker.client.recipes.schedules import EPOCH, Position, Rule, continued
 from esker.client.runtime import seams
 from esker.protocol.kv import KeyValue
 
 Missed = Literal["latest", "all"]
 
-_EPOCH = datetime.fromtimestamp(0, UTC)
 _CHECK_SECONDS = 1.0
 """The wall clock may jump during a sleep."""
+_SKEW_MAX = timedelta(minutes=5)
+"""A position that is no further ahead of the clock is waited for."""
 
 
 @dataclass
 class _Commit:
-    """The transaction that moves a schedule from its `position` to the time that is `due`."""
+    """The transaction that replaces the `stored` position of a schedule."""
 
     kv: KeyClient
     claim: Claim
-    position: KeyValue
-    due: datetime
+    stored: KeyValue
+    position: Position
     is_attempted: bool = False
     is_answered: bool = False
 
     async def send(self, operations: Sequence[op.Operation] = ()) -> bool:
         self.is_attempted = True
-        key = self.position.key
+        key = self.stored.key
         result = await self.kv.fenced_by(self.claim).txn_once(
-            when=[op.mod_revision(key) == self.position.mod_revision],
-            then=[op.put(key, self.due.isoformat()), *operations],
+            when=[op.mod_revision(key) == self.stored.mod_revision],
+            then=[op.put(key, self.position.encode()), *operations],
         )
         self.is_answered = True
         return result.succeeded
@@ -69,45 +73,66 @@ class Tick:
 
 
 def ticks(
-    kv: KeyClient,
-    claim: Claim,
-    key: bytes,
-    name: str,
-    *,
-    every: float,
-    offset: float,
-    missed: Missed,
+    kv: KeyClient, claim: Claim, key: bytes, name: str, *, rule: Rule, missed: Missed
 ) -> AsyncIterator[Tick]:
-    if not (isinstance(every, int | float) and every >= 0.001):
-        raise ValueError(f"`every` must be a number of seconds from 0.001 up, not {every!r}")
     if missed not in get_args(Missed):
         raise ValueError(f"`missed` must be 'latest' or 'all', not {missed!r}")
-    period, origin = timedelta(seconds=every), _EPOCH + timedelta(seconds=offset % every)
     kv = kv.with_options(**claim.patience)
-
-    def now() -> datetime:
-        return _EPOCH + timedelta(seconds=seams.clock.time())
-
-    def last_before(moment: datetime) -> datetime:
-        return moment - (moment - origin) % period
 
     async def follow() -> AsyncIterator[Tick]:
         while True:
             claim.check_if_known()
-            position = await kv.get(key) or KeyValue(key)
-            due = last_before(now())
-            if position.mod_revision:
-                due = last_before(datetime.fromisoformat(position.value.decode())) + period
-            while (early := (due - now()).total_seconds()) > 0:
-                await asyncio.sleep(min(early, _CHECK_SECONDS))
-                claim.check_if_known()
-            if missed == "latest":
-                due = max(due, last_before(now()))
-            commit = _Commit(kv, claim, position, due)
-            yield Tick(name, due, commit)
-            if not commit.is_attempted:
-                await commit.send()
-            elif not commit.is_answered:  # The body has caught the error, and gets the tick again.
-                await asyncio.sleep(_CHECK_SECONDS)
+            pair = await kv.get(key) or KeyValue(key)
+            stored = _stored_in(kv, pair)
+            position = continued(stored, rule, _now())
+            due = position.next
+            assert due is not None, position
+            if position != stored:
+                # Stored now, so that a successor knows of a first tick that falls into an outage.
+                await _Commit(kv, claim, pair, position).send()
+            elif due > _now():
+                # The key is then read again, because it may have been reset meanwhile.
+                while (early := (due - _now()).total_seconds()) > 0:
+                    await asyncio.sleep(min(early, _CHECK_SECONDS))
+                    claim.check_if_known()
+                    _check_clock(kv, key, position)
+            else:
+                if missed == "latest":
+                    due = rule.latest(due, _now())
+                commit = _Commit(kv, claim, pair, Position.at_tick(rule, due))
+                yield Tick(name, due, commit)
+                if not commit.is_attempted:
+                    await commit.send()
+                elif not commit.is_answered:  # The body caught the error, and gets the tick again.
+                    await asyncio.sleep(_CHECK_SECONDS)
 
     return follow()
+
+
+def _now() -> datetime:
+    return EPOCH + timedelta(seconds=seams.clock.time())
+
+
+def _stored_in(kv: KeyClient, pair: KeyValue) -> Position | None:
+    if not pair.mod_revision:
+        return None
+    try:
+        position = Position.decode(pair.value)
+    except ValueError:
+        problem = f"the value of {pair.key!r} is not the position of a schedule"
+        raise Error(f"{problem}; to reset it, run `{_reset_command(kv, pair.key)}`") from None
+    _check_clock(kv, pair.key, position)
+    return position
+
+
+def _check_clock(kv: KeyClient, key: bytes, position: Position) -> None:
+    if position.reached - (now := _now()) > _SKEW_MAX:
+        raise ScheduleAhead(
+            f"the schedule has reached {position.reached:%Y-%m-%d %H:%M %Z}, but this clock shows "
+            f"{now:%Y-%m-%d %H:%M %Z}; if the clock is right, run `{_reset_command(kv, key)}`"
+        )
+
+
+def _reset_command(kv: KeyClient, key: bytes) -> str:
+    whole = (op.to_bytes(kv.settings.namespace) + key).decode(errors="backslashreplace")
+    return f"eskerctl del {shlex.quote(whole)}"

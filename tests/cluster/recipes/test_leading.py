@@ -73,7 +73,7 @@ async def test_a_successor_continues_the_schedule(kv, monkeypatch, missed, step)
     now += 180
     await commit_one()
     assert [each.id for each in ticks] == [f"t@2027-01-15T08:0{n}:05+00:00" for n in (0, step)]
-    now -= 3600
+    now -= 240
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(commit_one(), 0.3)
     assert [pair.value async for pair in kv.range("t@", prefix=True)] == [b"", b""]
