@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Any, TypeVar, overload
 
+from esker.client import op
 from esker.client.keys import KeyClient
-from esker.client.op import Data, to_bytes
+from esker.client.op import Data, HasId, to_bytes
 from esker.client.recipes.batches import Batcher
 from esker.client.recipes.contenders import find_leader, follow_leaders
+from esker.client.recipes.expiry import Expiry, check_ttl
 from esker.client.recipes.leading import Candidate, Work, check_work, lead
 from esker.client.recipes.locks import Lock, hold_lock
 from esker.client.recipes.mirrors import Mirror
+from esker.client.recipes.presence import hold_presence
 from esker.client.recipes.queues import Puts, Queue
-from esker.client.recipes.updates import Change, Updates, adding
+from esker.client.recipes.updates import Change, Update, Updates, adding
 from esker.client.settings import Settings
+from esker.protocol import rpcs
 from esker.protocol.kv import KeyValue
-from esker.protocol.messages import LeaderResponse
+from esker.protocol.messages import LeaderResponse, PutResponse
 
 Value = TypeVar("Value")
 
@@ -32,8 +37,39 @@ class Client(KeyClient):
 
     def __init__(self, settings: Settings, endpoints: Sequence[str] | None = None) -> None:
         super().__init__(settings, endpoints)
-        self._updates = Batcher(Updates)
+        self._expiry = Expiry()
+        self._updates = Batcher(partial(Updates, self._expiry))
         self._puts = Batcher(Puts)
+
+    async def put(
+        self,
+        key: Data,
+        value: Data,
+        *,
+        ttl: float | None = None,
+        lease: HasId | int = 0,
+        prev_kv: bool = False,
+    ) -> PutResponse:
+        """Write a key. The response's `revision` is that of the write.
+
+        Args:
+            key: The key.
+            value: Its new value.
+            ttl: Seconds from this call until the key is deleted. That is never early, and up to 5%
+                plus three seconds late, or more after an election. The default is never, even if the
+                key had a TTL before.
+            lease: Instead of `ttl`, a `Lease` or its ID. The key is deleted when the lease ends.
+            prev_kv: Return the pair that was overwritten, as the response's `prev_kv`.
+        """
+        request = op.put(key, value, lease=lease, prev_kv=prev_kv)
+        if ttl is None:
+            return await self.call(rpcs.PUT, request)
+        check_ttl(ttl)
+        if request.lease:
+            raise ValueError("give either `ttl` or `lease`, not both")
+        return await self._expiry.write(
+            self, ttl, lambda shared: self.put(key, value, lease=shared, prev_kv=prev_kv)
+        )
 
     async def update(self, key: Data, change: Change) -> bytes:
         """Replace a key's value with `change(old)`, atomically, and return the new value.
@@ -48,12 +84,35 @@ class Client(KeyClient):
                 several times, so it must be quick and have no side effects. If it raises, nothing
                 is written, and the exception is passed on.
         """
-        value: bytes = await self._updates.submit(self, to_bytes(key), change)
+        value: bytes = await self._updates.submit(self, to_bytes(key), Update(change))
         return value
 
-    async def add(self, key: Data, amount: int = 1) -> int:
-        """`update` a counter, which is stored as decimal text and starts at 0. Return its value."""
-        return int(await self.update(key, adding(to_bytes(key), amount)))
+    async def add(self, key: Data, amount: int = 1, *, ttl: float | None = None) -> int:
+        """`update` a counter, which is stored as decimal text and starts at 0. Return its value.
+
+        If this call creates the key, it expires after `ttl` seconds, as with `put`. Later calls do
+        not change that.
+        """
+        if ttl is not None:
+            check_ttl(ttl)
+        name = to_bytes(key)
+        return int(await self._updates.submit(self, name, Update(adding(name, amount), ttl)))
+
+    def presence(
+        self, key: Data, value: Data = b"", *, ttl: int = 10
+    ) -> AbstractAsyncContextManager[None]:
+        """Keep a key in existence during an `async with` block, and delete it afterwards.
+
+        Entering writes the key, whoever had it, and raises if that fails. The block is then never
+        interrupted: if the key is lost, it is written again as soon as possible. If someone else
+        overwrites it, it is theirs until it is deleted, and leaving the block does not delete it.
+
+        Args:
+            key: The key.
+            value: Its value, such as this process's address.
+            ttl: Seconds until the key is deleted if this process dies or is cut off.
+        """
+        return hold_presence(self, to_bytes(key), to_bytes(value), ttl)
 
     @overload
     def mirror(self, key: Data, *, prefix: bool = True) -> Mirror[bytes]: ...

@@ -169,5 +169,6 @@ class BlockingClient(Twin[Client]):
     queue = wrapping(Client.queue, BlockingQueue)
     lease = holding(Client.lease, BlockingLease)
     claim = holding(Client.claim, BlockingClaim)
+    presence = holding(Client.presence, lambda _runner, nothing: nothing)
     lock = holding(Client.lock, BlockingLock)
     campaign = holding(Client.campaign, BlockingLock)
