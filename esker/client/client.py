@@ -56,8 +56,8 @@ class Client(KeyClient):
             key: The key.
             value: Its new value.
             ttl: Seconds from this call until the key is deleted. That is never early, and up to 5%
-                plus three seconds late, or more after an election. The default is never, even if the
-                key had a TTL before.
+                plus three seconds late, or more after an election. The default is never, even if
+                the key had a TTL before.
             lease: Instead of `ttl`, a `Lease` or its ID. The key is deleted when the lease ends.
             prev_kv: Return the pair that was overwritten, as the response's `prev_kv`.
         """
