@@ -72,6 +72,7 @@ nav:
   - Python:
       - client.md
       - recipes.md
+      - jobs.md
       - embedding.md
       - testing.md
       - client-reference.md

@@ -15,27 +15,21 @@ On three machines, give each the same --peers, and the same SHOP_SECRET in its e
 import argparse
 import asyncio
 import json
-import logging
 import os
 from collections.abc import AsyncIterator
 
 from aiohttp import web
 
 import esker
-from esker.client import Client, Lock, Mirror, Queue, op
+from esker.client import Client, Job, Lock, Mirror, Queue, op
 
 NAMES = ("a", "b", "c")
 
 
-async def work(jobs: Queue) -> None:
+async def ship(job: Job) -> None:
     """Every replica takes jobs. If it dies in the middle of one, another takes that after `ttl`."""
-    while True:
-        try:
-            async with jobs.take(ttl=5, retry_after=5) as job:
-                await asyncio.sleep(0.05)  # Call the carrier, with `job.id` as the idempotency key.
-                job.on_done(op.put(job.id, b"done: " + job.value))
-        except Exception:
-            logging.exception("a job has failed")
+    await asyncio.sleep(0.05)  # Call the carrier, with `job.id` as the idempotency key.
+    job.on_done(op.put(job.id, b"done: " + job.value))
 
 
 def routes(kv: Client, flags: Mirror[object], jobs: Queue) -> list[web.RouteDef]:
@@ -90,7 +84,7 @@ def application(name: str, addresses: list[str], every: float, level: str) -> we
 
             app.add_routes(routes(kv, flags, jobs))
             async with kv.leading("scheduler", name, schedule, ttl=5):
-                worker = asyncio.create_task(work(jobs))
+                worker = asyncio.create_task(jobs.work(ship, concurrency=4, ttl=5))
                 yield
                 worker.cancel()
                 await asyncio.wait([worker])

@@ -31,7 +31,8 @@ from esker.client.blocking.keys import (
     BlockingRange,
     BlockingWatch,
 )
-from esker.client.blocking.recipes import BlockingLock, BlockingMirror, BlockingQueue, BlockingTick
+from esker.client.blocking.queues import BlockingQueue
+from esker.client.blocking.recipes import BlockingLock, BlockingMirror, BlockingTick
 from esker.client.client import Client
 from esker.client.discovery import discover
 from esker.client.errors import (
@@ -56,6 +57,7 @@ from esker.client.errors import (
     PermissionDenied,
     PrefixQuotaExceeded,
     QueueEmpty,
+    QueueFull,
     Rejected,
     RequestTooLarge,
     Restored,
@@ -78,7 +80,8 @@ from esker.client.recipes.leading import Candidate
 from esker.client.recipes.locks import Lock
 from esker.client.recipes.mirror_content import Snapshot, View
 from esker.client.recipes.mirrors import Mirror
-from esker.client.recipes.queues import Job, Queue
+from esker.client.recipes.queues.inspection import JobInfo, QueueStats
+from esker.client.recipes.queues.queue import Job, Queue
 from esker.client.recipes.schedules import Schedule, read_schedule
 from esker.client.recipes.ticks import Tick
 from esker.client.settings import Settings
@@ -112,6 +115,7 @@ __all__ = [
     "InvalidSettings",
     "InvalidToken",
     "Job",
+    "JobInfo",
     "JobLost",
     "KeyClient",
     "KeyValue",
@@ -131,6 +135,8 @@ __all__ = [
     "PrefixQuotaExceeded",
     "Queue",
     "QueueEmpty",
+    "QueueFull",
+    "QueueStats",
     "Range",
     "Rejected",
     "RequestTooLarge",

@@ -17,7 +17,7 @@ from esker.client.recipes.leading import Candidate, Work, check_work, lead
 from esker.client.recipes.locks import Lock, hold_lock
 from esker.client.recipes.mirrors import Mirror
 from esker.client.recipes.presence import hold_presence
-from esker.client.recipes.queues import Puts, Queue
+from esker.client.recipes.queues.queue import Queue, Queues
 from esker.client.recipes.updates import Change, Update, Updates, adding
 from esker.client.settings import Settings
 from esker.protocol import rpcs
@@ -39,7 +39,17 @@ class Client(KeyClient):
         super().__init__(settings, endpoints)
         self._expiry = Expiry()
         self._updates = Batcher(partial(Updates, self._expiry))
-        self._puts = Batcher(Puts)
+        self._queues = Queues()
+
+    async def close(self) -> None:
+        """Give back this process's jobs, revoke its leases and close its connections.
+
+        Calls in progress fail, and the blocks of leases, locks and jobs get LeaseLost.
+        """
+        try:
+            await self._queues.close()
+        finally:
+            await super().close()
 
     async def put(
         self,
@@ -205,4 +215,4 @@ class Client(KeyClient):
 
     def queue(self, name: Data) -> Queue:
         """Return the queue whose keys are under `name/`. Keep it, and share it between tasks."""
-        return Queue(self, to_bytes(name), self._puts)
+        return Queue(self, to_bytes(name), self._queues)

@@ -67,7 +67,7 @@ class JobLost(LockLost):
 
 
 class QueueEmpty(Error):
-    """A queue still had no unclaimed job when the time to wait for one was up."""
+    """A queue still had no job that was ready when the time to wait for one was up."""
 
 
 class LockBusy(Error):
@@ -156,6 +156,10 @@ class NoSpace(Rejected):
     etcd applies some of the writes that it fails with this error: those that were already on their
     way when the quota was reached.
     """
+
+
+class QueueFull(NoSpace):
+    """A job was not added, so that workers and other writes keep their room in the database."""
 
 
 class PrefixQuotaExceeded(NoSpace):

@@ -481,13 +481,15 @@ class QuotaRequest(ApiMessage, gc=False):
 
 class QuotaResponse(Response):
     """The responding member's quota, in bytes. `replicated` means that it was set cluster-wide, and
-    `lowered` that the member's limit on address space allows less than was set.
+    `lowered` that the member's limit on address space allows less than was set. `used` is the part
+    that is taken, without the history that would be compacted to make room.
     """
 
     revision: Header
     quota: int = 0
     replicated: bool = False
     lowered: bool = False
+    used: int = 0
 
 
 class SpaceRequest(ApiMessage, gc=False):

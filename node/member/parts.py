@@ -109,6 +109,8 @@ def compose(
     access = AccessControl(config, applier.auth, lambda: replica.applied_index)
     quota = Quota(config.quota_backend_bytes, applier.quota, by_space=config.auto_compacts)
     by_space = _by_space(config, replica, quota)
+    if by_space:
+        quota.reclaimable = by_space.reclaimable_bytes
     by_retention = new_policy(*config.compaction, loop.time() * 1e3, replica.store.current_rev)
     if config.auto_compaction_mode == "live":
         by_retention = ByLiveData(replica, config.auto_compaction_undo_window)

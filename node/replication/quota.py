@@ -7,6 +7,7 @@ This is the cluster-wide quota set with `eskerctl quota` if there is one, and th
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from esker.node.apply.cluster_quota import ClusterQuota
 from esker.node.replication.replica import Replica
@@ -21,11 +22,13 @@ class Quota:
     - `replicated`: whether a cluster-wide quota is set.
     - `bytes`: the quota in effect.
     - `lowered`: whether that is less than was set, because of `ulimit -v`.
+    - `reclaimable()`: the history that is compacted as soon as its room is needed.
     - `_by_space`: history is compacted when its room is needed. A delete must then take no room, or
       it would force its own compaction (`mvcc/tombstones.py`).
     """
 
     def __init__(self, flag_bytes: int, cluster: ClusterQuota, *, by_space: bool = False) -> None:
+        self.reclaimable: Callable[[], int] = int
         self._by_space = by_space
         self._flag_bytes = flag_bytes
         self._bytes_max = quota_bytes_max()
@@ -56,6 +59,9 @@ class Quota:
         if self._by_space:
             used -= replica.store.index.tombstones.exempt
         return self.bytes - used
+
+    def used(self, replica: Replica) -> int:
+        return max(0, self.bytes - self.room(replica) - self.reclaimable())
 
     def _changed(self) -> None:
         log.info("quota changed", extra={"quota": self.bytes})

@@ -162,7 +162,9 @@ class MaintenanceService:
         if request.action != QuotaAction.GET:
             await self._consensus.ask(request, caller)
         revision, quota = self._replica.store.current_rev, self._quota
-        return QuotaResponse(revision, quota.bytes, quota.replicated, quota.lowered)
+        return QuotaResponse(
+            revision, quota.bytes, quota.replicated, quota.lowered, quota.used(self._replica)
+        )
 
     async def prefix_quota(
         self, request: PrefixQuotaRequest, caller: Caller

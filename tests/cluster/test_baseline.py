@@ -175,7 +175,7 @@ def check_queue(kv: BlockingClient, client: Client) -> None:
         return taken
 
     jobs = kv.queue("mail")
-    jobs.put("a duplicate", id="fresh")
+    assert not jobs.put("a duplicate", id="fresh")
     jobs.put("new", id="new")
     assert (jobs.count(), jobs.dead.count()) == (5, 1)
     assert drain("mail") == [("retried", b"retried", 3), ("fresh", b"fresh", 1), ("new", b"new", 1)]
@@ -184,7 +184,7 @@ def check_queue(kv: BlockingClient, client: Client) -> None:
         assert drain("mail") == [(name, name.encode(), 2)]
     with jobs.dead.take(wait=0) as job:
         assert (job.id, job.value) == ("dead", b"poison")
-    assert not client.prefix(b"mail/").kvs
+    wait_until("the consumers have left", lambda: not client.prefix(b"mail/").kvs)
     assert drain("exports") == [("nightly@2023-11-14T03:00:00+00:00", b"everything", 1)]
 
 

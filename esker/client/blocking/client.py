@@ -15,10 +15,10 @@ from esker.client.blocking.keys import (
     BlockingRange,
     BlockingWatch,
 )
+from esker.client.blocking.queues import BlockingQueue
 from esker.client.blocking.recipes import (
     BlockingLock,
     BlockingMirror,
-    BlockingQueue,
     lead_in_thread,
 )
 from esker.client.blocking.twins import Twin, calling, entered, holding, wrapping

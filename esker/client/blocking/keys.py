@@ -149,4 +149,5 @@ class BlockingClaim(Twin[Claim]):
     wait = calling(Claim.wait)
     lose = passing(Claim.lose)
     fence = passing(Claim.fence)
+    part = passing(Claim.part)
     release = calling(Claim.release)

@@ -1,4 +1,4 @@
-"""The blocking twins of mirrors, locks and queues, and a leader's thread."""
+"""The blocking twins of mirrors and locks, and a leader's thread."""
 
 from __future__ import annotations
 
@@ -13,13 +13,12 @@ from esker.client.blocking.keys import (
     BlockingClaim,
     BlockingLease,
 )
-from esker.client.blocking.twins import Twin, calling, holding, passing, wrapping
+from esker.client.blocking.twins import Twin, calling, passing, wrapping
 from esker.client.keys import Claim, KeyClient
 from esker.client.op import Data
 from esker.client.recipes.locks import Lock
 from esker.client.recipes.mirror_content import View
 from esker.client.recipes.mirrors import Copy
-from esker.client.recipes.queues import Queue
 from esker.client.recipes.ticks import Tick
 from esker.client.runtime.background import Runner, interrupt
 from esker.client.runtime.forks import Home
@@ -93,19 +92,6 @@ class BlockingLock(Twin[Lock]):
         Lock.ticks,
         lambda runner, ticks: (BlockingTick(runner, each) for each in runner.iterate(ticks)),
     )
-
-
-class BlockingQueue(Twin[Queue]):
-    """A `Queue` without `async` and `await`. A `Job` is the same in both."""
-
-    @property
-    def dead(self) -> BlockingQueue:
-        return BlockingQueue(self._runner, self._inner.dead)
-
-    count = calling(Queue.count)
-    put = calling(Queue.put)
-    put_op = passing(Queue.put_op)
-    take = holding(Queue.take, lambda _runner, job: job)
 
 
 async def lead_in_thread(

@@ -14,7 +14,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from esker.client.errors import LeaseNotFound
 from esker.client.keys import fence
-from esker.client.runtime.background import Runner
+from esker.client.runtime.background import BlockFailed, Runner
 
 P = ParamSpec("P")
 Inner = TypeVar("Inner")
@@ -78,10 +78,6 @@ def holding(
     return twin
 
 
-class _Failed(Exception):
-    """Raised in the `async with` block when the `with` block has raised something."""
-
-
 @contextmanager
 def entered(runner: Runner, manager: AbstractAsyncContextManager[Result]) -> Iterator[Result]:
     """Keep an `async with` block open in an errand, and end it as the `with` block ends.
@@ -100,7 +96,9 @@ def entered(runner: Runner, manager: AbstractAsyncContextManager[Result]) -> Ite
             await leave.wait()
             if failure is not None:
                 # If the block's own lease was not found, this becomes LeaseLost.
-                raise failure if isinstance(failure, LeaseNotFound) else _Failed
+                if isinstance(failure, LeaseNotFound):
+                    raise failure
+                raise BlockFailed from failure
 
     try:
         try:

@@ -10,10 +10,10 @@ watch        a watch that resumes after a failure
 ranges       reads any number of keys at one revision
 """
 
-from esker.client.keys.claims import Claim
+from esker.client.keys.claims import Claim, Part
 from esker.client.keys.client import KeyClient
 from esker.client.keys.ranges import Range
 from esker.client.keys.sessions import Lease
 from esker.client.keys.watch import Watch
 
-__all__ = ["Claim", "KeyClient", "Lease", "Range", "Watch"]
+__all__ = ["Claim", "KeyClient", "Lease", "Part", "Range", "Watch"]

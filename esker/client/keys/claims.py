@@ -39,6 +39,7 @@ class Claim:
     Attributes:
         key: The key.
         revision: The revision that created it. Every later claim has a higher one.
+        marks: The keys that a fence checks, each with the revision that must have created it.
         reads: The responses to the `reads` of `claim`, with their `revision`.
     """
 
@@ -46,6 +47,7 @@ class Claim:
         self, session: Session, key: bytes, revision: int, reads: TxnResult, outer: Sequence[Claim]
     ) -> None:
         self.key, self.revision, self.reads = key, revision, reads
+        self.marks: tuple[fence.Mark, ...] = ((key, revision),)
         self._session, self._channel = session, session.channel
         self._outer, self._needs_watch = outer, True
         session.clearing = op.txn(when=[self.held], then=[op.delete(key)])
@@ -103,6 +105,12 @@ class Claim:
         self._session.home.call_soon(self._watch_key)
         return fence.fenced(self._channel.pool, op.to_bytes(name or self.key), self)
 
+    def part(self, key: bytes, revision: int, stop_key: bytes) -> Part:
+        """Return a claim that lasts while this one does, `key` is the one that `revision` has
+        created, and `stop_key` does not exist. So many blocks can share one lease and one write.
+        """
+        return Part(self._session, self.reads, (*self.marks, (key, revision), (stop_key, 0)))
+
     async def release(self, *operations: Operation) -> None:
         """Delete the key and execute `operations`, in one fenced transaction, exactly once. Later
         writes that this claim fences raise LockLost.
@@ -133,6 +141,47 @@ class Claim:
                     await anext(deletions)
                 break
         return f"the key {self.key!r} was deleted"
+
+
+class Part(Claim):
+    """A share of a claim, from `Claim.part`. Its owner cancels its block, and deletes its keys."""
+
+    _error: errors.LeaseLost | None = None
+    _is_over = False
+
+    def __init__(self, session: Session, reads: TxnResult, marks: tuple[fence.Mark, ...]) -> None:
+        self._session, self._channel, self.reads, self.marks = (
+            session,
+            session.channel,
+            reads,
+            marks,
+        )
+        self.key, self.revision = marks[-2]
+
+    def end(self, error: errors.LeaseLost | None = None) -> None:
+        """From now on, it fails its checks."""
+        self._is_over, self._error = True, self._error or error
+
+    def check(self) -> None:
+        self.check_if_known()
+        self._session.check()
+
+    def check_if_known(self) -> None:
+        if self._is_over:
+            raise self.lose("")
+        super().check_if_known()
+
+    def lose(self, reason: str) -> errors.LeaseLost:
+        """A write that comes after its end says nothing about the other parts."""
+        if self._is_over:
+            return self._session.lost(str(self._error or "its block has ended"))
+        return super().lose(reason)
+
+    def fence(self, name: Data | None = None) -> AbstractContextManager[None]:
+        return fence.fenced(self._channel.pool, op.to_bytes(name or self.marks[-1][0]), self)
+
+    async def release(self, *operations: Operation) -> None:
+        raise TypeError("only the owner of a part can end it")
 
 
 class Terms(NamedTuple):

@@ -28,16 +28,14 @@ from esker.protocol.messages import RangeRequest, TxnRequest, TxnResponse
 
 WRITES = (rpcs.PUT, rpcs.DELETE_RANGE, rpcs.TXN)
 """The RPCs that can be fenced."""
+Mark = tuple[bytes, int]
+"""A key, and the revision that must have created it, or 0 if it must not exist."""
 
 
 class Held(Protocol):
     """A `Claim`."""
 
-    key: bytes
-    revision: int
-
-    @property
-    def held(self) -> op.Condition: ...
+    marks: tuple[Mark, ...]
 
     def check_if_known(self) -> None: ...
 
@@ -131,13 +129,16 @@ async def call(
         return await channel.call(rpcs.TXN, body, idempotent=idempotent)
     if body.failure:
         body = op.txn(then=[body])
-    reads = (RangeRequest(claim.key, keys_only=True) for claim in claims)
-    fence = op.txn(when=[*(claim.held for claim in claims), *body.compare], otherwise=reads)
+    marks = {mark: claim for claim in claims for mark in claim.marks}
+    fence = op.txn(
+        when=[*(op.create_revision(key) == revision for key, revision in marks), *body.compare],
+        otherwise=(RangeRequest(key, keys_only=True) for key, _ in marks),
+    )
     response = await channel.call(
         rpcs.TXN,
         replace(fence, success=body.success),
         idempotent=idempotent,
-        precondition=_AllHeld(claims),
+        precondition=_AllHeld(claims, marks),
     )
     if not response.succeeded:
         return replace(response, responses=[])  # It was the caller's own condition.
@@ -148,6 +149,7 @@ async def call(
 
 class _AllHeld(NamedTuple):
     claims: Sequence[Held]
+    marks: Mapping[Mark, Held]
 
     def before_attempt(self) -> None:
         for claim in self.claims:
@@ -156,6 +158,6 @@ class _AllHeld(NamedTuple):
     def after_response(self, response: TxnResponse) -> None:
         if not response.succeeded:
             result = op.TxnResult.of(response)
-            for position, claim in enumerate(self.claims):
-                if [pair.create_revision for pair in result.found(position)] != [claim.revision]:
-                    raise claim.lose(f"the key {claim.key!r} was deleted")
+            for position, ((key, revision), claim) in enumerate(self.marks.items()):
+                if sum(pair.create_revision for pair in result.found(position)) != revision:
+                    raise claim.lose(f"the key {key!r} was {'deleted' if revision else 'created'}")

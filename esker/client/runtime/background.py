@@ -28,6 +28,10 @@ interrupt: ContextVar[Callable[[], None]] = ContextVar("esker.interrupt", defaul
 """Called before and during each of a thread's calls. If it raises, the call is canceled."""
 
 
+class BlockFailed(Exception):
+    """Raised in an `async with` block when its `with` block has raised `__cause__`."""
+
+
 class _Thread:
     """Runs a loop for as long as this object is referenced."""
 

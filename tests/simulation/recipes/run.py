@@ -20,7 +20,7 @@ from unittest.mock import patch
 import esker
 from esker.client import Error, messages, op, rpcs
 from esker.client.keys import watch
-from esker.client.recipes import queues
+from esker.client.recipes.queues import layout
 from esker.client.runtime import seams
 from esker.mvcc.revision import first_row_key
 from tests.chaos.history import Event
@@ -90,7 +90,7 @@ class RecipeRun:
                 (loop, "create_connection", self._proxy.create_connection),
                 (seams, "clock", clock),
                 (seams, "random", self._random),
-                (queues, "_last", SimpleNamespace()),
+                (layout, "_last", SimpleNamespace()),
                 (watch, "_EXACT_PROGRESS_VERSION", [99 if self._is_old_etcd else 0]),
             ):
                 stack.enter_context(patch.object(owner, name, value))

@@ -56,6 +56,6 @@ def test_another_thread_closes_a_stream(server: StubServer) -> None:
 def test_the_twin_has_every_method_with_the_same_parameters(name: str) -> None:
     original, twin = getattr(client, name), getattr(client, f"Blocking{name}")
     for method, function in inspect.getmembers(original, inspect.isfunction):
-        if not method.startswith("_") and method not in ("aclose", "leading", "fenced_by"):
+        if not method.startswith("_") and method not in ("aclose", "leading", "fenced_by", "work"):
             parameters = inspect.signature(getattr(twin, method)).parameters
             assert parameters == inspect.signature(function).parameters, method

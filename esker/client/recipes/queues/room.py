@@ -1,0 +1,90 @@
+"""Refuses new jobs while the database still has room for everything else.
+
+Working off a backlog writes about as much as it holds, until that history is compacted. So a queue
+is full when the data, with the queue's share counted twice, reaches `_FULL_SHARE` of the quota.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from math import inf
+
+from esker.client import probes
+from esker.client.errors import Error, PermissionDenied, QueueFull, Unimplemented
+from esker.client.keys import KeyClient
+from esker.client.recipes.queues.layout import Layout, count_of
+from esker.client.runtime import seams
+from esker.protocol import rpcs, status
+
+_FULL_SHARE = 0.85
+_ROW_BYTES = 150
+"""What a job takes in the database, besides its payload and its ID."""
+_CHECK_SECONDS = 10.0
+_PRODUCERS = 64
+"""A producer checks again once it has taken this fraction of the room, as others may do too."""
+_UNCOMMITTED_BYTES = 64 << 20
+"""The size that a member reports may lag by this much."""
+
+
+class Room:
+    """What one client may still put into one queue before it checks again."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._layout = layout
+        self._allowance, self._check_at = 0.0, -inf
+        self._jobs = self._bytes = 0
+        self._etcd_quota: int | None = None
+
+    async def take(self, kv: KeyClient, jobs: int, size: int) -> None:
+        """Raises QueueFull."""
+        size += jobs * _ROW_BYTES
+        self._jobs, self._bytes = self._jobs + jobs, self._bytes + size
+        if size > self._allowance or seams.clock.monotonic() >= self._check_at:
+            self._allowance = 0
+            room = await self._measure(kv)
+            if room < size:
+                raise QueueFull(
+                    f"the queue {self._layout.name!r} is full, because the database is close to its"
+                    " quota. Let the workers catch up, remove dead letters, or raise the quota",
+                    status.RESOURCE_EXHAUSTED,
+                )
+            self._allowance = room / _PRODUCERS
+            self._check_at = seams.clock.monotonic() + _CHECK_SECONDS
+        self._allowance -= size
+
+    async def _measure(self, kv: KeyClient) -> float:
+        used, quota = await self._sizes(kv)
+        if not quota:
+            return inf
+        if (room := _FULL_SHARE * quota / 2 - used) > _UNCOMMITTED_BYTES:
+            return room
+        layout = self._layout
+        prefixes = layout.ready, layout.later, layout.dead.ready
+        counts = await kv.txn(then=[count_of(prefix) for prefix in prefixes])
+        jobs = sum(getattr(each, "count", 0) for each in counts.responses)
+        # The queue's jobs are taken to be like ours, and to be no more than all the data.
+        own = min(jobs * self._bytes / self._jobs, used + min(_UNCOMMITTED_BYTES, quota / 2))
+        return (_FULL_SHARE * quota - max(used, own) - own) / 2
+
+    async def _sizes(self, kv: KeyClient) -> tuple[int, int]:
+        """Return the bytes in use and the quota, which is 0 if it is unknown."""
+        if self._etcd_quota is None:
+            with suppress(Unimplemented):
+                found = await kv.call(rpcs.QUOTA)
+                return found.used, found.quota
+        try:
+            state = await kv.call(rpcs.STATUS)
+        except PermissionDenied:
+            return 0, 0
+        if self._etcd_quota is None:
+            self._etcd_quota = state.dbSizeQuota or await asyncio.to_thread(_quota_in_metrics, kv)
+        return state.dbSizeInUse or state.dbSize, state.dbSizeQuota or self._etcd_quota
+
+
+def _quota_in_metrics(kv: KeyClient) -> int:
+    """Before 3.6, etcd has it nowhere else."""
+    for endpoint in kv.endpoints:
+        with suppress(Error):
+            return probes.reported_quota(0, probes.read_page(kv.settings, endpoint, "/metrics"))
+    return 0
