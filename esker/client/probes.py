@@ -75,7 +75,7 @@ def certificate_expiry(settings: Settings, endpoint: str) -> float | None:
     handshake. Raises Unreachable.
     """
     address = settings.address_of(endpoint)
-    if not address.is_tls or settings.secret:
+    if not address.is_tls or settings.has_secret:
         return None
     context = make_context(replace(settings, skip_verify=True), "http/1.1")
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
@@ -11,7 +12,7 @@ from urllib.parse import urlsplit
 
 from esker.client.errors import Error, InvalidSettings
 from esker.protocol import unix_sockets
-from esker.protocol.secret import parse_secrets
+from esker.protocol.secret import parse_secrets, read_secrets
 
 log = logging.getLogger("esker.client")
 
@@ -47,6 +48,7 @@ class Settings:
         token: A JWT to send instead of logging in.
         secret: The cluster's secret, or a list of the new and the old one. Every connection to a
             port then uses mutual TLS, without any certificate files.
+        secret_file: A file with that secret, which is read again for every new connection.
         cacert: A PEM file with the CAs that sign the members' certificates. The default is the
             system's CAs. The TLS files are read again for every new connection.
         cert: A PEM file with the client's certificate.
@@ -76,6 +78,7 @@ class Settings:
     password: str = field(default="", repr=False)
     token: str = field(default="", repr=False)
     secret: str | Sequence[str] | None = field(default=None, repr=False)
+    secret_file: str | os.PathLike[str] = ""
     cacert: str = ""
     cert: str = ""
     key: str = ""
@@ -96,12 +99,17 @@ class Settings:
             raise InvalidSettings("the token must be one line of ASCII characters")
         if self.token and self.user:
             raise InvalidSettings("give either a user or a token, not both")
-        if self.secrets and (self.has_tls_files or self.skip_verify):
+        if self.has_secret and (self.has_tls_files or self.skip_verify):
             raise InvalidSettings("give either a secret or TLS options, not both")
 
     @property
-    def secrets(self) -> tuple[str, ...]:
+    def has_secret(self) -> bool:
+        return self.secret is not None or bool(self.secret_file)
+
+    def read_secrets(self) -> tuple[str, ...]:
         try:
+            if self.secret_file:
+                return read_secrets(self.secret_file)
             return () if self.secret is None else parse_secrets(self.secret)
         except ValueError as error:
             raise InvalidSettings(str(error)) from None
@@ -113,7 +121,7 @@ class Settings:
     def address_of(self, endpoint: str) -> Address:
         """Raises InvalidSettings if `endpoint` is malformed."""
         address = _parse(endpoint)
-        if self.secret is not None and not address.path:
+        if self.has_secret and not address.path:
             return address._replace(is_tls=True)
         if "://" not in endpoint and not address.path:
             return address._replace(is_tls=self.tls or self.has_tls_files)

@@ -292,7 +292,7 @@ def _with_details(
     if not facts.error:
         add_hash = partial(_with_hash, client, revision=revision)
         facts = _optional("the comparison of its data", add_hash, facts)
-    if facts.certificates or not facts.started:
+    if facts.certificates or not facts.started or facts.error == NO_PORT:
         return facts
     # etcd has no such metric, and a member may be unreachable because its certificate has expired.
     urls = {"cert-file": facts.endpoint}

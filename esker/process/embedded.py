@@ -25,7 +25,7 @@ from esker.process.arguments import at_host, check_closed, member_flags
 from esker.process.attachment import IDLE_POLL_SECONDS, POLL_SECONDS, Attachment
 from esker.process.control import State
 from esker.process.launcher import as_flags
-from esker.protocol.secret import parse_secrets, read_secrets
+from esker.protocol.secret import find_secrets, parse_secrets
 from esker.protocol.unix_sockets import url_in
 
 
@@ -50,7 +50,8 @@ def serve(
         peers: The peer address of every member, including this one, as `host:port` or a URL.
             Without peers, the member is a cluster of its own and opens no peer port.
         secret: At least 32 characters, the same on every replica. All its ports then require mutual
-            TLS. While you change it, pass a list of the new and the old one.
+            TLS. While you change it, pass a list of the new and the old one. The default is
+            the file in `secret_file`, or else the variable ESKER_SECRET.
         insecure: Allow ports beyond loopback without a secret or TLS.
         flags: Any of `esker`'s flags, with `_` for `-`. Without `listen_client_urls`, the member
             accepts clients only on a Unix socket that other users cannot reach.
@@ -62,9 +63,8 @@ def serve(
         raise ServeError("a frozen program has no Python interpreter to run a member with")
     directory, given = Path(data_dir).resolve(), as_flags(flags)
     try:
-        secrets = () if secret is None else parse_secrets(secret)
-        if path := given.pop("secret-file", ""):
-            secrets += read_secrets(path)
+        path = given.pop("secret-file", "")
+        secrets = find_secrets(path, os.environ) if secret is None else parse_secrets(secret)
         all_flags = member_flags(directory, name, peers or {}, given)
         if not (secrets or insecure):
             check_closed(all_flags)
@@ -101,8 +101,8 @@ class EmbeddedMember:
     async def __aenter__(self) -> Self:
         self._open()
         try:
-            while not self._checked_state().is_listening:  # noqa: ASYNC110 - a thread sets it
-                await asyncio.sleep(POLL_SECONDS)
+            for pause in _until(lambda: self._checked_state().is_listening):
+                await asyncio.sleep(pause)
         except BaseException:
             await self.__aexit__()
             raise
@@ -116,8 +116,8 @@ class EmbeddedMember:
         """Enter without a block. The member then runs until `close`, or until the program ends."""
         self._open()
         try:
-            while not self._checked_state().is_listening:
-                time.sleep(POLL_SECONDS)
+            for pause in _until(lambda: self._checked_state().is_listening):
+                time.sleep(pause)
         except BaseException:
             self.close()
             raise
@@ -153,13 +153,13 @@ class EmbeddedMember:
 
         Raises ServeError if it cannot work, or if the program is told to stop meanwhile.
         """
-        for pause in self._until_ready():
+        for pause in _until(lambda: self._working_state().is_ready):
             await asyncio.sleep(pause)
 
     def ready_blocking(self, timeout: float | None = None) -> None:
         """Like `ready`, for code without asyncio. Raises TimeoutError after `timeout` seconds."""
         started = time.monotonic()
-        for pause in self._until_ready():
+        for pause in _until(lambda: self._working_state().is_ready):
             if timeout is not None and time.monotonic() - started >= timeout:
                 raise TimeoutError(f"{self._data_dir} has no quorum after {timeout:g} s")
             time.sleep(pause)
@@ -171,15 +171,6 @@ class EmbeddedMember:
         while self._connection is not None:
             self._working_state()
             await asyncio.sleep(IDLE_POLL_SECONDS)
-
-    def _until_ready(self) -> Iterator[float]:
-        if self._working_state().is_ready:
-            return
-        with _noticing_stop_signals() as received:
-            while not self._working_state().is_ready:
-                yield POLL_SECONDS
-                if received:
-                    raise ServeError(f"got {received[0].name} while waiting for a quorum")
 
     def _others(self) -> Sequence[str]:
         return self._connection.state().others if self._connection else ()
@@ -211,6 +202,17 @@ class EmbeddedMember:
         if state.problem:
             raise ServeError(f"cannot serve {self._data_dir}: {state.problem}")
         return state
+
+
+def _until(has_come: Callable[[], bool]) -> Iterator[float]:
+    """Yield pauses until the member has come that far, or raise if the program is told to stop."""
+    if has_come():
+        return
+    with _noticing_stop_signals() as received:
+        while not has_come():
+            yield POLL_SECONDS
+            if received:
+                raise ServeError(f"got {received[0].name} while waiting for the member")
 
 
 @contextmanager

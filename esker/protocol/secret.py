@@ -35,13 +35,17 @@ def parse_secrets(given: str | Sequence[str]) -> tuple[str, ...]:
         raise ValueError("a secret must be a string")
     lines = (line.strip() for text in texts for line in text.splitlines())
     secrets = tuple(dict.fromkeys(filter(None, lines)))
-    shortest = min(map(len, secrets), default=0)
-    if shortest < LENGTH_MIN:
-        raise ValueError(
-            f"the secret has {shortest} characters, and needs at least {LENGTH_MIN}. To get one,"
-            " run `openssl rand -hex 32`"
+    # Each line admits whoever knows it, so a comment or a key file's header must not count as one.
+    if len(secrets) > 2 or any(len(each.split()) > 1 for each in secrets):
+        problem = (
+            "expected one secret, or a new and an old one, each on one line and without spaces"
         )
-    return secrets
+    elif (shortest := min(map(len, secrets), default=0)) < LENGTH_MIN:
+        which = "one of the two secrets" if len(secrets) == 2 else "the secret"
+        problem = f"{which} has {shortest} characters, and needs at least {LENGTH_MIN}"
+    else:
+        return secrets
+    raise ValueError(f"{problem}. To get one, run `openssl rand -hex 32`")
 
 
 def read_secrets(path: str | os.PathLike[str]) -> tuple[str, ...]:

@@ -401,6 +401,11 @@ class NodeConfig:
         return "space", FLOOR_MS
 
     @property
+    def stays_small(self) -> bool:
+        """Whether the history and the log follow the live data, rather than the quota."""
+        return self.auto_compaction_mode == "live"
+
+    @property
     def auto_compacts(self) -> bool:
         return self.compaction[1] > 0
 

@@ -59,7 +59,7 @@ def _timing_errors(config: NodeConfig) -> Iterator[str]:
         _ = config.compaction
     except ValueError as error:
         yield f"--auto-compaction-retention: {error}"
-    if config.auto_compaction_mode == "live" and config.auto_compaction_retention:
+    if config.stays_small and config.auto_compaction_retention:
         yield "--auto-compaction-retention: the live mode takes none"
     if config.compact_hash_check_enabled and config.compact_hash_check_time == 0:
         yield "--compact-hash-check-time: must be greater than 0"

@@ -337,7 +337,8 @@ def _check_cluster(config: NodeConfig, own: State) -> None:
     mean, or wait for one forever.
     """
     if config.has_initial_cluster:
-        fits = any(map(own.member_at, config.initial_cluster.values()))
+        others = [urls for name, urls in config.initial_cluster.items() if name != config.name]
+        fits = any(map(own.member_at, others or config.initial_cluster.values()))
     else:
         fits = bool(config.listen_peer_urls)
     if len(own.members) > 1 and not fits:

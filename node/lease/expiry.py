@@ -32,7 +32,7 @@ from esker.node.api.log_messages import LeaseCheckpoint, LeaseCheckpointRequest,
 from esker.node.apply.lease_expiry import LeaseExpiry, Standing
 from esker.node.apply.lessor import Lease
 from esker.node.config.settings import NodeConfig
-from esker.node.lease.downtime import load_leases, save_leases
+from esker.node.lease.downtime import Downtime
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
@@ -129,7 +129,7 @@ class LeaseClock(Feature):
         self._config = config
         self._consensus = consensus
         self._lessor, self._members = replica.applier.lessor, replica.applier.members
-        self._file = Path(config.data_dir, "member", "leases")
+        self._downtime = Downtime(Path(config.data_dir, "member", "leases"))
         self._overdue: list[int] = []
         self._ended: dict[int, asyncio.Event] = {}
         late_ms = max(_LATE_HEARTBEATS * config.heartbeat_interval, _LATE_MS)
@@ -160,7 +160,10 @@ class LeaseClock(Feature):
         begun = self.now()
         self._proved_pauses = self._time.pauses
         leases, extend = self._lessor.all(), self._config.election_timeout
-        left = load_leases(self._file, self._members.origin, term) if self._counts_downtime else {}
+        left: dict[int, int] = {}
+        if self._counts_downtime:
+            leases = list(leases)
+            left = self._downtime.load(self._members.origin, term, leases)
         self._overdue = [number for number, ms in left.items() if ms <= 0]
         self._promote(LongWork(self.expiry.promote(leases, begun, extend, left)), term, begun)
 
@@ -174,10 +177,14 @@ class LeaseClock(Feature):
         is_starting = self._counts_downtime and not self.expiry.leading
         return is_starting or any(map(self._lessor.exists, self._overdue))
 
+    def _note_renewal(self) -> None:
+        if self._config.is_embedded and self.term:
+            self._downtime.note_renewal(self._members.origin, self.term)
+
     def save(self) -> None:
         """Call this at a clean stop, once the clients are gone."""
         if self._counts_downtime and self.expiry.leading:
-            save_leases(self._file, self._members.origin, self.term, self.expiry.left(self.now()))
+            self._downtime.save(self._members.origin, self.term, self.expiry.left(self.now()))
 
     def _promote(self, work: LongWork[None], term: int, begun: int) -> None:
         """Load the leases into `expiry`, one slice per loop iteration. They do not age meanwhile,
@@ -203,6 +210,7 @@ class LeaseClock(Feature):
         self._ended.clear()
 
     def _granted(self, lease: Lease) -> None:
+        self._note_renewal()
         self.expiry.granted(lease, self.now())
 
     def _revoked(self, number: int) -> None:
@@ -322,6 +330,7 @@ class LeaseClock(Feature):
         now = self.now()
         ttl = None if self._doubtful else self.expiry.renew(number, now)
         if ttl is not None:
+            self._note_renewal()
             self.renewed_total += 1
         return ttl
 

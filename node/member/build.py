@@ -7,6 +7,7 @@ The order matters: certificates, disk, store and applier, network, Raft, service
 from __future__ import annotations
 
 import asyncio
+import sys
 from functools import partial
 from typing import Any
 
@@ -61,6 +62,9 @@ from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.handshake import PeerIdentity
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.wal.thread import WalThread
+
+SMALL_LOG_BYTES = 12 << 20
+"""The limit of the Raft log in the live compaction mode."""
 
 
 def _unhandled(
@@ -263,7 +267,9 @@ class Builder:
         config, seams, histograms = self._config, self._seams, self._histograms
         identity, loop = opened.identity, self._loop
 
-        opened.wal.database_bytes = lambda: opened.backend.size().size
+        # The WAL's files grow with the database, which a burst of writes can inflate for a moment.
+        largest = SMALL_LOG_BYTES // 2 if config.stays_small else sys.maxsize
+        opened.wal.database_bytes = lambda: min(opened.backend.size().size, largest)
         wal = seams.wal_thread(
             opened.wal,
             loop,
@@ -327,5 +333,6 @@ class Builder:
             tick_seconds=heartbeat / 1e3,
             snapshot_count=config.snapshot_count,
             catch_up_entries=config.snapshot_catchup_entries,
+            log_bytes_max=SMALL_LOG_BYTES if config.stays_small else DriverConfig.log_bytes_max,
             hasten_first_election=config.initial_election_tick_advance,
         )

@@ -112,7 +112,7 @@ def compose(
     if by_space:
         quota.reclaimable = by_space.reclaimable_bytes
     by_retention = new_policy(*config.compaction, loop.time() * 1e3, replica.store.current_rev)
-    if config.auto_compaction_mode == "live":
+    if config.stays_small:
         by_retention = ByLiveData(replica, config.auto_compaction_undo_window)
     admission = _admission(config, replica, quota, by_space)
     own = identity.member_id

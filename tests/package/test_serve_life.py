@@ -137,12 +137,15 @@ def test_a_frozen_program_is_refused(tmp_path, monkeypatch) -> None:
         esker.serve(tmp_path)
 
 
-def test_leases_age_while_it_is_stopped(tmp_path) -> None:
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_leases_age_while_it_is_stopped(tmp_path, is_killed) -> None:
     with esker.serve(tmp_path) as member, member.connect_blocking() as kv:
         for name, ttl in (("short", 3), ("long", 600)):
             lease = kv.call(rpcs.LEASE_GRANT, messages.LeaseGrantRequest(ttl))
             kv.put(f"{name}/{lease.ID:x}", "", lease=lease.ID)
-    time.sleep(3)
+        if is_killed:
+            os.kill(member.pid, signal.SIGKILL)
+    time.sleep(4)
     with esker.serve(tmp_path) as member, member.connect_blocking() as kv:
         with kv.lock("short", wait=0), pytest.raises(LockBusy), kv.lock("long", wait=0):
             pytest.fail("its lease has time left")
@@ -167,7 +170,7 @@ def test_one_replica_grows_to_three(tmp_path) -> None:
         assert (health.stdout.count("is healthy"), health.stderr.count("Skipping")) == (1, 2)
         doctor = eskerctl(f"--endpoints={tmp_path / 'b'}", "doctor")
         assert "unreachable" in doctor.stdout and peers["a"] in doctor.stdout
-        assert "no client port" in doctor.stdout + doctor.stderr
+        assert "no client port" in doctor.stdout, doctor.stdout
 
 
 def test_a_replica_with_data_of_its_own_is_refused_and_keeps_it(tmp_path) -> None:

@@ -56,6 +56,9 @@ def test_every_release_derives_the_same_authority() -> None:
 def test_a_file_may_come_from_any_editor(tmp_path) -> None:
     (path := tmp_path / "secret").write_text(f"\ufeff{NEW} \r\n\r\n{OLD}\r\n")
     assert read_secrets(path) == (NEW, OLD)
+    path.write_text(f"# The secret of the cluster. Do not commit it.\n{NEW}")
+    with pytest.raises(ValueError, match="without spaces"):
+        read_secrets(path)
     path.write_text(NEW, "utf-16")
     with pytest.raises(ValueError, match="not UTF-8"):
         read_secrets(path)

@@ -63,7 +63,7 @@ class Channel:
         initial = parse_endpoints(settings.endpoints)
         if not initial:
             raise InvalidSettings("no available endpoints")
-        if settings.has_tls_files or settings.secret:
+        if settings.has_tls_files or settings.has_secret:
             make_context(settings, "h2")  # Report a bad file now, instead of as a failed call.
         self.settings, self.timeout = settings, settings.timeout
         self.endpoints = initial if endpoints is None else endpoints

@@ -22,9 +22,9 @@ def make_context(settings: Settings, protocol: str) -> ssl.SSLContext:
         _check_readable(path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols([protocol])
-    if settings.secrets:
+    if settings.has_secret:
         try:
-            secure(context, settings.secrets)
+            secure(context, settings.read_secrets())
         except ImportError as error:
             raise InvalidSettings("a secret needs `pip install esker-client[secret]`") from error
         return context
