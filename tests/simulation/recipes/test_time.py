@@ -42,9 +42,16 @@ DEFINITIONS = {
 
 
 def edition(number: int) -> dict[str, Any]:
-    """Return the daily definition that is deployed for the `number`th period of `EDIT_SECONDS`."""
-    hour = number * 7 % 24
-    return {"cron": f"0 {hour} * * *"} if number % 3 else {"every": 86400, "offset": hour * 3600}
+    """Return the daily definition that is deployed for the `number`th period of `EDIT_SECONDS`.
+
+    An even one fires shortly before it is replaced, and an odd one shortly after it is deployed.
+    """
+    start, end = (round(24 * EDIT_SECONDS * each) for each in (number, number + 1))
+    hour = (start + 5 if number % 2 else end - 5) % 24
+    minute = number % 60  # Returning to the stored definition would not be an edit.
+    if number % 3:
+        return {"cron": f"{minute} {hour} * * *"}
+    return {"every": 86400, "offset": hour * 3600 + minute * 60}
 
 
 class Timekeeper:
