@@ -1,11 +1,12 @@
-"""Measures every feature through every interface, beside etcd 3.7, aetcd or kazoo.
+"""Measures every feature through every interface, beside etcd 3.7 or another rival.
 
     ETCD_BIN=DIRECTORY python -m tests.bench [PATTERN] [OPTIONS]
 
 PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
 DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder. The client's
 rows need `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper
-from Debian or at ZOOKEEPER_JAR.
+from Debian or at ZOOKEEPER_JAR. Those of the jobs need `pip install arq 'pgqueuer[asyncpg]'`,
+Redis on the PATH or at REDIS_SERVER, and PostgreSQL's programs in POSTGRES_BIN.
 
 Every run gets a new cluster on loopback, and the two sides take turns. A figure is the median of
 its rounds. In parentheses is the rival's figure divided by esker's, so above 1, esker is better.
@@ -27,7 +28,7 @@ from statistics import median
 from typing import NamedTuple
 
 from esker.node.runtime.build import build_name
-from tests.bench import clients, commands, grpc_api, json_api, kubernetes, operations, recipes  # noqa: F401
+from tests.bench import clients, commands, grpc_api, jobs, json_api, kubernetes, operations, recipes  # noqa: F401
 from tests.bench.rig import ROWS, Rig, Row
 from tests.cluster.etcd_programs import NO_REFERENCE, REFERENCE
 

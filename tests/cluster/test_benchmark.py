@@ -11,7 +11,16 @@ pytestmark = pytest.mark.compat
 
 
 @pytest.mark.parametrize(
-    "row", ["Kubernetes", "JSON list", "asyncio txn", "eskerctl undo", "revocation", "recipe: take"]
+    "row",
+    [
+        "Kubernetes",
+        "JSON list",
+        "asyncio txn",
+        "eskerctl undo",
+        "revocation",
+        "recipe: take",
+        "jobs: done,",
+    ],
 )
 def test_a_row_gives_figures(row):
     command = [sys.executable, "-m", "tests.bench", row, "--alone", "--size=30", "--rounds=1"]

@@ -65,7 +65,7 @@ class Consumer:
     - `_stock`: the jobs that are claimed, but have no taker yet, until `_stock_until`.
     - `_held`: all that are claimed, until they have ended.
     - `_streak`: how many takers in a row have come right back.
-    - `_wanted_at`: when it last had a taker that was waiting, and `_used_at` one or a job.
+    - `_used_at`: when it last had a taker or a job.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Consumer:
         self._runs: set[Run] = set()
         self._numbers = count()
         self._streak = 0
-        self._stock_until = self._ended_at = self._wanted_at = self._used_at = -inf
+        self._stock_until = self._ended_at = self._used_at = -inf
         self._is_closing = False
         self._wake = asyncio.Event()
         solitude.observers[self._wake] = None
@@ -211,9 +211,7 @@ class Consumer:
             await line.follow(self._backlog)
             wanted = 0 if self._is_closing else self._hand_out()
             now = seams.clock.monotonic()
-            if wanted:
-                self._wanted_at = now
-            if self._takers or self._held:
+            if self._takers or self._held or self._ended_at > self._used_at:
                 self._used_at = now
             if self._is_closing and not self._endings:
                 return
@@ -236,8 +234,9 @@ class Consumer:
         if self._stock and now >= self._stock_until:
             self._return_stock()
         # A consumer that is not woken for new jobs has no reason to keep up, unless it is busy.
-        is_active = line.is_head or not line.is_joined or bool(backlog.jobs)
-        if (wanted or self._streak >= _STREAK_MIN) and is_active and backlog.seconds_to_upkeep <= 0:
+        is_active = not line.is_joined or bool(backlog.jobs)
+        is_busy = wanted or self._streak >= _STREAK_MIN
+        if (line.is_head or (is_busy and is_active)) and backlog.seconds_to_upkeep <= 0:
             with suppress(NoSpace):
                 await backlog.keep_up()
                 await self._look(wanted or 1)
@@ -247,30 +246,34 @@ class Consumer:
             await self._look_last()
         elif wanted and not backlog.is_whole:
             await self._look(wanted)
-        elif wanted and line.look_at <= now:
+        elif (wanted or line.is_head) and line.look_at <= now:
             await self._join(line, wanted)
-        elif (
-            line.is_joined
-            and not wanted
-            and (backlog.jobs or now >= self._wanted_at + _RETURN_SECONDS)
-        ):
+        elif line.is_joined and not wanted and self._must_leave(line, now):
             await line.leave()
         else:
             return False
         return True
 
+    def _must_leave(self, line: Line, now: float) -> bool:
+        """A busy consumer stays at the head until there is a job for another. It is often idle
+        again before that, and nobody had to be woken.
+        """
+        has_work_for_others = self._backlog.jobs or not self._backlog.is_whole
+        has_no_taker = not (self._takers or self._held) and now >= self._used_at + _RETURN_SECONDS
+        return bool(has_work_for_others) or has_no_taker or not line.is_head
+
     def _seconds_to_step(self, line: Line, wanted: int) -> float | None:
         times = [self._deadline]
         if self._stock:
             times.append(self._stock_until)
-        if wanted:
+        if wanted or line.is_head:
             times.append(line.look_at)
-        elif line.is_joined:
-            times.append(self._wanted_at + _RETURN_SECONDS)
+        if line.is_joined and not (self._takers or self._held):
+            times.append(self._used_at + _RETURN_SECONDS)
         if not (self._takers or self._held):
             times.append(self._used_at + _LINGER_SECONDS)
         seconds = min(times) - seams.clock.monotonic()
-        if wanted and line.is_head:
+        if line.is_head:
             seconds = min(seconds, self._backlog.seconds_to_upkeep)
         return None if seconds == inf else seconds
 
