@@ -73,6 +73,7 @@ nav:
       - client.md
       - recipes.md
       - jobs.md
+      - django.md
       - embedding.md
       - testing.md
       - client-reference.md

@@ -142,7 +142,20 @@ install_system_tools() {
 # This MinIO release is stricter about checksums than later ones.
 install_minio() { conda minio 'minio-server=2024.12.*'; }
 
+# Django 6 needs a later Python than the oldest that esker supports. The other Django tests run in
+# the virtual environment, on the backport django-tasks.
+install_django() {
+    [ -z "${DJANGO_PYTHON:-}" ] || return 0
+    conda python3.12 python=3.12 pip || return
+    local python prefix="$PWD/build/django"
+    python=$(command -v python3.12) || return 0
+    "$python" -m venv "$prefix" &&
+        "$prefix/bin/pip" install --quiet 'django>=6' gunicorn --editable . || return
+    export DJANGO_PYTHON="$prefix/bin/python"
+}
+
 install_compat_tools() {
+    install_django || return
     install_etcd && install_kube_apiserver && conda weed seaweedfs && conda vault vault &&
         install_minio && debian haproxy haproxy && debian caddy caddy &&
         debian nginx nginx-light &&

@@ -1,4 +1,4 @@
-"""Selects the files of esker-client: `esker.client`, and every module of esker that it imports.
+"""Selects the files of esker-client: `PACKAGES`, and every module of esker that they import.
 
 They are installed in a folder of their own, so that they share no path with the full package.
 `src/esker.py` leads there.
@@ -14,6 +14,7 @@ from typing import Any
 HERE = Path(__file__).parent
 ROOT = HERE if (HERE / "PKG-INFO").exists() else HERE.parent
 """An sdist has its own copy of the source."""
+PACKAGES = ("client", "django")
 
 
 def find_source(module: str) -> Path | None:
@@ -46,7 +47,8 @@ def imports(node: ast.AST) -> Iterator[str]:
 
 def client_sources() -> dict[str, Path]:
     """Map each path in the distribution, such as `esker/protocol/kv.py`, to its source file."""
-    own = (path.relative_to(ROOT).with_suffix("") for path in ROOT.glob("esker/client/**/*.py"))
+    files = (path for name in PACKAGES for path in ROOT.glob(f"esker/{name}/**/*.py"))
+    own = (path.relative_to(ROOT).with_suffix("") for path in files)
     pending = {".".join(path.parts).removesuffix(".__init__") for path in own}
     seen, sources = {""}, {}
     while pending:

@@ -2,6 +2,7 @@
 
     esker.client    the client for esker and etcd, which `esker.connect` returns
     esker.process   members as child processes: `esker.serve` and `esker local`
+    esker.django    a backend for Django's Tasks framework
     esker.testing   clusters for other projects' tests
     esker.protocol  the messages, RPCs and errors that clients and members share
     esker.raft      the replicated log

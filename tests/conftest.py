@@ -20,6 +20,7 @@ TESTS = Path(__file__).parent
 TIERS = ("gate", "system", "compat", "deploy", "docker", "kubeadm")
 FOLDER_TIERS = {
     TESTS / "cluster": "system",
+    TESTS / "django": "compat",
     **{TESTS / name: name for name in ("docker", "kubeadm")},
     **{TESTS / name: "deploy" for name in ("browser", "docs", "helm", "package")},
 }

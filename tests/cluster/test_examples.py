@@ -39,7 +39,7 @@ def start(tmp_path):
 
 @pytest.mark.gate
 def test_the_worker_in_the_readme(start):
-    (code,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    code, *_ = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     assert len(code.splitlines()) < 30
     first = start("-c", code)
     done = [first.stdout.readline()]

@@ -28,6 +28,7 @@ def test_the_client_imports_exactly_its_dependencies() -> None:
     }
     outside = importers.keys() - sys.stdlib_module_names - {"esker"}
     needed = {DISTRIBUTIONS.get(name, name): importers[name] for name in outside}
+    needed["django-tasks"] = "esker/django/framework.py"  # It is imported by name.
     assert set(needed) == {re.split(r"[^\w-]", each)[0] for each in REQUIREMENTS}, needed
 
 
@@ -45,4 +46,4 @@ def test_threads_that_import_it_together_all_get_the_package(tmp_path) -> None:
 def test_shared_metadata_is_the_same_as_that_of_the_full_package() -> None:
     for key in ("version", "requires-python", "license"):
         assert CLIENT[key] == FULL[key], key
-    assert set(REQUIREMENTS) <= set(FULL["dependencies"])
+    assert set(REQUIREMENTS) <= {*FULL["dependencies"], *FULL["optional-dependencies"]["django"]}

@@ -1,0 +1,64 @@
+"""A backend's `OPTIONS`, checked."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+import msgspec
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+
+from esker.client.recipes.queues.queue import ATTEMPTS
+from esker.client.recipes.schedules import Rule
+
+
+class Periodic(msgspec.Struct, forbid_unknown_fields=True):
+    """An entry of `SCHEDULES`."""
+
+    task: str
+    cron: str | None = None
+    tz: str | None = None
+    every: float | None = None
+    args: list[Any] = []
+    kwargs: dict[str, Any] = {}
+
+    def __post_init__(self) -> None:
+        if self.cron is not None and self.tz is None:
+            self.tz = settings.TIME_ZONE
+        Rule.of(every=self.every, offset=0, cron=self.cron, tz=self.tz)
+
+
+class Options(msgspec.Struct, forbid_unknown_fields=True, rename="upper"):
+    """docs/django.md describes each."""
+
+    directory: str = ""
+    name: str = "default"
+    peers: dict[str, str] = {}
+    flags: dict[str, Any] = {}
+    endpoints: str | list[str] = ""
+    secret: str | list[str] | None = None
+    client: dict[str, Any] = {}
+    schedules: dict[str, Periodic] = {}
+    max_attempts: Annotated[int, msgspec.Meta(ge=1)] = ATTEMPTS
+    result_ttl: Annotated[float, msgspec.Meta(gt=0, le=1e9)] = 86400
+    enqueue_on_commit: bool = True
+
+    def __post_init__(self) -> None:
+        if bool(self.directory) == bool(self.endpoints):
+            raise ValueError("give either DIRECTORY, to embed a member, or ENDPOINTS")
+        if self.endpoints and (self.peers or self.flags):
+            raise ValueError("PEERS and FLAGS describe an embedded member, so they need DIRECTORY")
+
+    @classmethod
+    def of(cls, alias: str, given: Mapping[str, Any]) -> Options:
+        """Raises ImproperlyConfigured."""
+        plain = {
+            name: os.fspath(value) if isinstance(value, os.PathLike) else value
+            for name, value in given.items()
+        }
+        try:
+            return msgspec.convert(plain, cls)
+        except msgspec.ValidationError as error:
+            raise ImproperlyConfigured(f"TASKS[{alias!r}]['OPTIONS']: {error}") from None

@@ -1,0 +1,1 @@
+"""`esker.django`, in the Django project in `project/`."""

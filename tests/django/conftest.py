@@ -1,0 +1,80 @@
+"""Each test runs on this environment's backport, and on Django 6 in `DJANGO_PYTHON`."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from tests.cluster.conftest import alone, new_cluster
+from tests.cluster.harness import wait_until
+
+__all__ = ["alone", "new_cluster"]
+
+PREAMBLE = """
+import django; django.setup()
+from datetime import timedelta
+from django.db import transaction
+from django.utils import timezone
+from esker.django.framework import TaskResultDoesNotExist, task_backends
+from shop import *
+from unittest import TestCase
+raises = TestCase().assertRaises
+"""
+
+
+class Project:
+    def __init__(self, python: str, home: Path, stack: ExitStack) -> None:
+        self.python, self.home, self._stack = python, home, stack
+        self.options: dict[str, object] = {}
+
+    def environment(self, **extra: str) -> dict[str, str]:
+        return os.environ | {
+            "PYTHONPATH": str(Path(__file__).with_name("project")),
+            "DJANGO_SETTINGS_MODULE": "settings",
+            "PROJECT_HOME": str(self.home),
+            "OPTIONS": json.dumps(self.options),
+            **extra,
+        }
+
+    def run(self, *arguments: str, **extra: str) -> subprocess.CompletedProcess[str]:
+        options = {"env": self.environment(**extra), "cwd": self.home, "timeout": 60}
+        command = [self.python, *arguments]
+        return subprocess.run(command, capture_output=True, text=True, check=False, **options)
+
+    def script(self, code: str, **extra: str) -> str:
+        done = self.run("-c", PREAMBLE + dedent(code), **extra)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    def start(self, *arguments: str, **extra: str) -> subprocess.Popen[bytes]:
+        command = [self.python, "-m", *arguments]
+        process = subprocess.Popen(command, env=self.environment(**extra), cwd=self.home)
+        self._stack.callback(self._stack.enter_context(process).terminate)
+        return process
+
+    def worker(self, *arguments: str, **extra: str) -> subprocess.Popen[bytes]:
+        return self.start("django", "esker_worker", "--drain=1", *arguments, **extra)
+
+    def notes(self) -> list[str]:
+        file = self.home / "notes"
+        return file.read_text().splitlines() if file.exists() else []
+
+    def wait_for_note(self, note: str, times: int = 1) -> None:
+        wait_until(note, lambda: self.notes().count(note) >= times)
+
+
+@pytest.fixture(params=["backport", "django6"])
+def project(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Project]:
+    python = sys.executable if request.param == "backport" else os.environ.get("DJANGO_PYTHON")
+    if not python:
+        pytest.skip("DJANGO_PYTHON does not name a Python with Django 6, gunicorn and esker")
+    with ExitStack() as stack:
+        yield Project(python, tmp_path, stack)

@@ -1,0 +1,91 @@
+"""The project's tasks, and what the tests' scripts import."""
+
+import os
+import signal
+import sys
+import time
+
+from django.conf import settings
+from django.db import connection
+from django.db.backends.signals import connection_created
+
+from esker.django.framework import signals
+
+if "django_tasks" in settings.INSTALLED_APPS:
+    from django_tasks import task
+else:
+    from django.tasks import task
+
+
+def note(*words):
+    with (settings.HOME / "notes").open("a") as file:
+        file.write(" ".join(map(str, words)) + "\n")
+
+
+def reach(result, status):
+    while result.refresh() or result.status != status:
+        time.sleep(0.02)
+    return result
+
+
+@task
+def echo(value):
+    note("echo", value)
+    return value
+
+
+@task(takes_context=True, queue_name="mail")
+async def flaky(context, failures):
+    if context.attempt <= failures:
+        raise ConnectionError("the mail server is down")
+    return context.attempt
+
+
+@task
+def unstorable(kind):
+    note("unstorable", kind)
+    return object() if kind == "type" else "x" * 300_000
+
+
+@task
+def wait_for(name):
+    note("waiting", name)
+    while not (settings.HOME / name).exists():
+        time.sleep(0.02)
+
+
+@task
+def crash():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task
+def leave():
+    sys.exit(3)
+
+
+@task
+def query():
+    connection.cursor().execute("select 1")
+
+
+if "OLD_RELEASE" not in os.environ:
+
+    @task
+    def novelty():
+        return "new"
+
+
+def on_signal(signal, task_result, **_):
+    name = next(name for name, each in vars(signals).items() if each is signal)
+    note(name, task_result.status, getattr(sys.exc_info()[0], "__name__", None))
+
+
+def on_connection(**_):
+    note("connected")
+
+
+if "SIGNALS" in os.environ:
+    connection_created.connect(on_connection)
+    for each in (signals.task_enqueued, signals.task_started, signals.task_finished):
+        each.connect(on_signal)

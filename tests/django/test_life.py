@@ -1,0 +1,119 @@
+"""Deploys, crashes, schedules and web servers."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from contextlib import suppress
+from urllib.request import urlopen
+
+import pytest
+
+from tests.cluster.harness import ROOT, Member, free_port, wait_until
+from tests.django.conftest import Project
+
+
+def test_other_commands_start_no_member_and_report_mistakes(project: Project) -> None:
+    project.options = {"SCHEDULES": {"nightly": {"task": "shop.echo", "cron": "0 3 * * *"}}}
+    assert project.run("-m", "django", "migrate").returncode == 0
+    assert not (project.home / "kv").exists()
+    for options, word in (
+        ({"SCHEDULES": {"nightly": {"task": "os.getpid", "every": 1}}}, "esker.E001"),
+        ({"SCHEDULES": {"nightly": {"task": "shop.echo", "cron": "0 25 * * *"}}}, "0 25"),
+        ({"RESULT_TLL": 1}, "RESULT_TLL"),
+    ):
+        project.options = options
+        done = project.run("-m", "django", "check")
+        assert done.returncode and word in done.stderr
+
+
+def test_a_task_waits_for_a_worker_that_knows_it(project: Project) -> None:
+    old = project.worker(OLD_RELEASE="")
+    result_id = project.script("""
+        result = novelty.enqueue()
+        while not result.errors:
+            result.refresh()
+        assert not result.is_finished
+        print(result.id)
+    """)
+    old.terminate()
+    project.worker()
+    project.script(f"reach(novelty.get_result({result_id!r}), 'SUCCESSFUL')")
+
+
+def test_sigterm_lets_tasks_finish_and_gives_back_the_rest(project: Project) -> None:
+    project.options = {"MAX_ATTEMPTS": 1}
+    worker = project.worker("--drain=2")
+    quick, slow = project.script("print(*(wait_for.enqueue(each).id for each in 'ab'))").split()
+    project.wait_for_note("waiting a")
+    project.wait_for_note("waiting b")
+    worker.terminate()
+    (project.home / "a").touch()
+    assert worker.wait(30) == 0
+    statuses = f"print(*(wait_for.get_result(each).status for each in {quick, slow}))"
+    assert project.script(statuses) == "SUCCESSFUL READY"
+    (project.home / "b").touch()
+    project.worker()
+    project.script(f"reach(wait_for.get_result({slow!r}), 'SUCCESSFUL')")
+
+
+def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url], "MAX_ATTEMPTS": 1}
+    result_id = project.script("print(crash.enqueue().id)")
+    assert project.worker("--ttl=2").wait(30) == -9
+    project.script(f"assert reach(crash.get_result({result_id!r}), 'READY').attempts == 1")
+    project.worker()
+    project.script(f"assert reach(crash.get_result({result_id!r}), 'FAILED').errors")
+
+
+def test_two_workers_enqueue_a_periodic_task_once(project: Project) -> None:
+    schedule = {"task": "shop.echo", "every": 1, "args": ["tick"]}
+    project.options = {"SCHEDULES": {"often": schedule}}
+    project.worker()
+    project.worker()
+    project.wait_for_note("echo tick", 4)
+    project.script("""
+        import esker, json
+        pairs = esker.connect_blocking("./kv").range("tasks/default/results/", prefix=True)
+        seconds = sorted(json.loads(pair.value)["enqueued_at"] for pair in pairs)
+        assert seconds[-1] - seconds[0] > len(seconds) - 2.5
+    """)
+
+
+@pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["plain", "preload"])
+def test_gunicorn(project: Project, preload: list[str]) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    options = "--workers=2", "--max-requests=3", f"--bind={address}", *preload
+    project.start("gunicorn", *options, "web", ENQUEUE_AT_IMPORT="", HOME=str(project.home))
+
+    def get(path: str) -> str:
+        with suppress(OSError), urlopen(f"http://{address}/{path}", timeout=30) as response:
+            return response.read().decode()
+        return ""
+
+    wait_until("gunicorn serves", lambda: get("put/first"))
+    ids = [get(f"put/{number}") for number in range(8)]
+    project.worker()
+    wait_until("all are done", lambda: all(get(f"get/{each}") == "SUCCESSFUL" for each in ids))
+    assert [project.notes().count(f"echo {number}") for number in range(8)] == [1] * 8
+
+
+def test_the_readme(project: Project) -> None:
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    (setting,) = (each for each in blocks if "TASKS" in each)
+    (tasks,) = (each for each in blocks if "@task" in each)
+    if project.run("-c", "import django.tasks").returncode:
+        tasks = tasks.replace("django.tasks", "django_tasks")
+    command = [project.python, "-m", "django", "startproject", "mysite", "."]
+    subprocess.run(command, cwd=project.home, check=True)
+    with (project.home / "mysite/settings.py").open("a") as file:
+        file.write(setting)
+    (project.home / "mysite/tasks.py").write_text(tasks)
+    own = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
+    project.worker(**own)
+    code = (
+        "from mysite.tasks import greet; result = greet.enqueue('Ada')\n"
+        "while not result.is_finished: result.refresh()\n"
+        "print(result.status)"
+    )
+    assert "SUCCESSFUL" in project.run("manage.py", "shell", "-c", code, **own).stdout

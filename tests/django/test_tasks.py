@@ -1,0 +1,120 @@
+"""Django's contract for a backend."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.django.conftest import Project
+
+
+def test_results(project: Project) -> None:
+    project.options = {"RESULT_TTL": 2}
+    project.worker()
+    project.script("""
+        import asyncio
+        value = {"a": [2**70, float("inf"), None, "é"]}
+        result = reach(echo.enqueue(value), "SUCCESSFUL")
+        assert (result.return_value, result.args, result.attempts) == (value, [value], 1)
+        assert result.enqueued_at <= result.started_at <= result.finished_at <= timezone.now()
+
+        retried = reach(asyncio.run(flaky.aenqueue(failures=1)), "SUCCESSFUL")
+        assert retried.return_value == retried.attempts == 2
+        assert [each.exception_class for each in retried.errors] == [ConnectionError]
+        assert retried.task.queue_name == "mail"
+
+        with raises(TaskResultDoesNotExist):
+            reach(result, "never")
+    """)
+
+
+@pytest.mark.parametrize("clock", [{}, {"NAIVE": ""}], ids=["aware", "naive"])
+def test_priorities_delays_and_queues(project: Project, clock: dict[str, str]) -> None:
+    ids = project.script(
+        """
+        later = timezone.now() + timedelta(seconds=3)
+        print(echo.using(run_after=later, priority=-9).enqueue("later").id)
+        print(echo.using(queue_name="mail").enqueue("mail").id)
+        echo.using(priority=-1).enqueue("low")
+        echo.using(priority=1).enqueue("high")
+        """,
+        **clock,
+    ).split()
+    project.worker("default", "--concurrency=1", **clock)
+    project.script(
+        f"""
+        result = reach(echo.get_result({ids[0]!r}), "SUCCESSFUL")
+        assert result.task.run_after <= result.started_at <= timezone.now()
+        assert echo.get_result({ids[1]!r}).status == "READY"
+        """,
+        **clock,
+    )
+    assert project.notes() == ["echo high", "echo low", "echo later"]
+
+
+def test_a_task_waits_for_all_transactions(project: Project) -> None:
+    project.script("""
+        def exists(result):
+            try:
+                return bool(echo.get_result(result.id))
+            except TaskResultDoesNotExist:
+                return False
+
+        with transaction.atomic("other"):
+            with transaction.atomic():
+                kept = echo.enqueue("kept")
+                with raises(KeyError), transaction.atomic():
+                    in_savepoint = echo.enqueue("savepoint")
+                    raise KeyError
+            assert not exists(kept) and kept.enqueued_at is None
+        with raises(KeyError), transaction.atomic():
+            rolled_back = echo.enqueue("rolled back")
+            raise KeyError
+        assert exists(kept) and kept.enqueued_at
+        assert not exists(in_savepoint) and not exists(rolled_back)
+    """)
+
+
+def test_what_cannot_be_stored(project: Project) -> None:
+    project.worker()
+    project.script("""
+        with transaction.atomic():
+            raises(TypeError, echo.enqueue, object())
+            raises(ValueError, echo.enqueue, "x" * 300_000)
+        for kind, error in ("type", TypeError), ("size", ValueError):
+            result = reach(unstorable.enqueue(kind), "FAILED")
+            assert [each.exception_class for each in result.errors] == [error]
+        reach(echo.enqueue("x" * 260_000), "SUCCESSFUL")
+    """)
+    assert project.notes()[:-1] == ["unstorable type", "unstorable size"]
+
+
+def test_a_full_queue_raises_before_the_commit(project: Project) -> None:
+    project.options = {"FLAGS": {"quota_backend_bytes": 8 << 20}}
+    project.script("""
+        from esker.client import QueueFull
+        with raises(QueueFull):
+            for _ in range(100):
+                with transaction.atomic():
+                    is_committing = False
+                    echo.enqueue("x" * 100_000)
+                    is_committing = True
+        assert not is_committing
+    """)
+
+
+def test_signals_connections_and_a_dead_letter(project: Project) -> None:
+    project.options = {"MAX_ATTEMPTS": 1}
+    project.worker("--concurrency=1", SIGNALS="")
+    result_id = project.script("print(reach(flaky.enqueue(failures=1), 'FAILED').id)", SIGNALS="")
+    project.wait_for_note("task_finished FAILED ConnectionError")
+    assert {"task_enqueued READY None", "task_started RUNNING None"} < set(project.notes())
+    project.script(f"""
+        import esker
+        assert reach(leave.enqueue(), "FAILED").errors[0].exception_class is SystemExit
+        for _ in range(2):
+            reach(query.enqueue(), "SUCCESSFUL")
+        assert esker.connect_blocking("./kv").queue("tasks/default.mail").retry({result_id!r})
+        result = flaky.get_result({result_id!r})
+        assert result.status != "FAILED" and reach(result, "SUCCESSFUL").attempts == 2
+    """)
+    assert project.notes().count("connected") == 2
