@@ -191,12 +191,19 @@ def _deleted_ranges(request: Any, result: object) -> list[tuple[m.DeleteRangeReq
         branch = request.success if result.succeeded else request.failure
         for position, op in enumerate(branch):
             if inner := op.request_delete_range or op.request_txn:
-                found += _deleted_ranges(inner, result.responses[position])
+                ranges = _deleted_ranges(inner, result.responses[position])
+                found += (each for each in ranges if not _names_its_keys(request, *each))
     elif request is not None:
         for each in operations(request.success + request.failure):
             if type(each) is m.DeleteRangeRequest and each.range_end:
                 return [(each, 0)]
     return found
+
+
+def _names_its_keys(txn: m.TxnRequest, delete: m.DeleteRangeRequest, deleted: int) -> bool:
+    """Whether it only deletes keys that the conditions name, as when a queue claims jobs."""
+    named = (each for each in txn.compare if not each.range_end)
+    return 0 < deleted <= sum(delete.key <= each.key < delete.range_end for each in named)
 
 
 def _arguments(request: Any) -> Iterator[str]:

@@ -109,6 +109,9 @@ async def test_only_executed_range_deletes_are_logged(member: LoneMember, lines:
     nested = {"request_txn": {"success": [{"request_delete_range": RANGE}], "failure": [skipped]}}
     await member.ask("/kv/txn", {"success": [{"request_range": RANGE}, nested]})
     await member.ask("/kv/deleterange", RANGE)
+    await member.ask("/kv/put", PUT)
+    named = {"key": PUT["key"], "target": "CREATE", "result": "GREATER", "create_revision": 0}
+    await member.ask("/kv/txn", {"compare": [named], "success": [{"request_delete_range": RANGE}]})
     found = [(e["method"], e["key"], e["range_end"], e["deleted"]) for e in lines("range delete")]
     assert found == [("KV/Txn", "/app/", "/app0", 1), ("KV/DeleteRange", "/app/", "/app0", 0)]
 
