@@ -31,7 +31,11 @@ _RECIPES = (
     bug(
         "fence-dropped",
         "a block's writes do not depend on its claim",
-        ("client.keys.fence:call", "*(claim.held for claim in claims), ", ""),
+        (
+            "client.keys.fence:call",
+            "*(op.create_revision(key) == revision for key, revision in marks), ",
+            "",
+        ),
     ),
     bug(
         "watch-gap",
@@ -53,4 +57,37 @@ _RECIPES = (
     ),
 )
 
-BUGS: dict[str, Bug] = {each.name: each._replace(needs="recipes") for each in _RECIPES}
+_QUEUE = (
+    bug(
+        "claim-too-wide",
+        "a claim deletes a job that was put between its jobs after they were listed",
+        ("client.recipes.queues.runs:Run.claiming", "[none_newer, *exist]", "exist"),
+    ),
+    bug(
+        "job-early",
+        "delayed jobs become ready together with an earlier one",
+        ("client.recipes.queues.backlog:Backlog._move_due", "time_ns() + 1", "time_ns() + 10**9"),
+    ),
+    bug(
+        "shutdown-charged",
+        "closing a client costs its jobs an attempt",
+        ("client.recipes.queues.backlog:Backlog.requeue_all_of", "is_crash=False", "is_crash=True"),
+    ),
+    bug(
+        "suspect-in-company",
+        "a job whose worker has died does not wait for the running ones",
+        ("client.recipes.queues.solitude:Solitude.until_alone", "self._running or ", ""),
+    ),
+    bug(
+        "successor-refused",
+        "a claim does not mark its IDs as running, so a put under one of them is refused",
+        ("client.recipes.queues.runs:Run.claiming", "job.id, RUNNING", "job.id, WAITING"),
+    ),
+    bug(
+        "worker-asleep",
+        "an idle worker ignores a new job",
+        ("client.recipes.queues.backlog:Backlog.follow", "if is_put:\n", "if False:\n"),
+    ),
+)
+
+BUGS: dict[str, Bug] = {each.name: each._replace(needs="recipes") for each in (*_RECIPES, *_QUEUE)}

@@ -3,71 +3,27 @@
 Each check yields its violations, and counts what it has seen. The notes are
 
     ["snapshot", MIRROR, REVISION, CURRENT_AT, CONTENT]
-    ["update" or "add" or "put", TOKEN, OUTCOME, RESULT]    a later one replaces an "unknown"
-    ["delivery", TOKEN, ATTEMPT]
-    ["event", NAME]                                         only counted
+    ["update" or "add", TOKEN, OUTCOME, RESULT]    a later one replaces an "unknown"
+    ["event", NAME]                                only counted
+
+The queue's checks are in `job_checks.py`.
 """
 
 from __future__ import annotations
 
 import bisect
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from tests.chaos.history import Event
-from tests.chaos.model import Row
+from tests.simulation.recipes.evidence import Evidence, Rows
+from tests.simulation.recipes.job_checks import check_queue
 
-NAMESPACE = b"recipes/"
 CONSTANT = b"constant"
 """The value of a flag that never changes. A mirror decodes it again only if it reloads."""
 PERMITS = 2
-ATTEMPTS = 2
 PROGRESS = ("snapshots", "ticks")
 """What every run has, whichever steps it draws."""
-
-Rows = dict[str, Row]
-
-
-@dataclass
-class Evidence:
-    """`seen_before(time)` is the highest revision that had been applied by then."""
-
-    events: Mapping[int, Sequence[Event]]
-    notes: Sequence[Sequence[Any]]
-    seen_before: Callable[[float], int]
-    counts: Counter[str] = field(default_factory=Counter)
-
-    def noted(self, kind: str) -> list[Sequence[Any]]:
-        return [each[1:] for each in self.notes if each[0] == kind]
-
-    def calls(self, kind: str) -> dict[str, tuple[str, Any]]:
-        calls = {token: (outcome, result) for token, outcome, result in self.noted(kind)}
-        self.counts.update(f"{kind}s {outcome}" for outcome, _ in calls.values())
-        return calls
-
-    def replay(self, *prefixes: str) -> Iterator[tuple[int, Rows, dict[str, Row | None]]]:
-        """Yield each revision that changes these keys, with their rows before it, and the changes.
-        The rows are one `dict`, which is up to date when the iteration has ended.
-        """
-        rows: Rows = {}
-        wanted = tuple(NAMESPACE + each.encode() for each in prefixes)
-        for revision, events in sorted(self.events.items()):
-            changes = {
-                key[len(NAMESPACE) :].decode(): row
-                for key, row, _ in events
-                if key.startswith(wanted)
-            }
-            if changes:
-                yield revision, rows, changes
-            for key, row in changes.items():
-                rows.pop(key, None)
-                if row:
-                    rows[key] = row
-
-    def final(self, prefix: str) -> Rows:
-        return next(iter([rows for _, rows, _ in self.replay(prefix)]), {})
 
 
 def check_mirror(evidence: Evidence) -> Iterator[str]:
@@ -147,38 +103,6 @@ def check_claims(evidence: Evidence) -> Iterator[str]:
         for lease, count in Counter(key.rpartition("/")[2] for key in keys).items():
             if count > 1:
                 yield f"the lease {lease} has {count} claims at {revision}"
-
-
-def check_queue(evidence: Evidence) -> Iterator[str]:
-    places: dict[str, str] = {}
-    puts: Counter[str] = Counter()
-    ends: Counter[str] = Counter()
-    for revision, rows, changes in evidence.replay("jobs/", "worked", "done"):
-        for key, row in changes.items():
-            if row is None or key.startswith(("jobs/lock:", "jobs/attempts:", "jobs/id:")):
-                continue
-            token, _, attempt = row.value.decode().partition(" ")
-            if key.startswith("jobs/job:"):
-                places[token] = key.removeprefix("jobs/job:")
-                puts[token] += 1
-                continue
-            claims = rows.get(f"jobs/attempts:{places[token]}")
-            current = claims.version if claims and f"jobs/lock:{places[token]}" in rows else 0
-            if attempt and int(attempt) != current:
-                yield f"attempt {attempt} at {token} wrote {key} at {revision} without its claim"
-            if not attempt and current < ATTEMPTS:
-                yield f"{token} became a dead letter at {revision}, in attempt {current}"
-            if key != "worked":
-                ends[token] += 1
-                evidence.counts["jobs done" if attempt else "jobs dead"] += 1
-    yield from _check_outcomes(evidence.calls("put"), puts)
-    yield from (f"{token} ended {ends[token]} times" for token in puts if ends[token] != 1)
-    for (token, attempt), count in Counter(map(tuple, evidence.noted("delivery"))).items():
-        evidence.counts["jobs delivered again"] += attempt > 1
-        if attempt > ATTEMPTS or count > 1:
-            yield f"attempt {attempt} at {token} was delivered {count} times"
-    if left := [key for key in evidence.final("jobs/") if not key.startswith("jobs/dead/job:")]:
-        yield f"the drained queue has left {left}"
 
 
 def check_ticks(evidence: Evidence) -> Iterator[str]:

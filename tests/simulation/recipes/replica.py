@@ -12,21 +12,21 @@ from contextlib import suppress
 from random import Random
 
 import esker
-from esker.client import Error, Job, Lock, Mirror, OutcomeUnknown, op
+from esker.client import Error, Lock, Mirror, OutcomeUnknown, op
 from esker.client.runtime import seams
-from tests.simulation.recipes.checks import ATTEMPTS, CONSTANT, NAMESPACE, PERMITS, epoch_of
+from tests.simulation.recipes.checks import CONSTANT, PERMITS, epoch_of
+from tests.simulation.recipes.evidence import NAMESPACE
+from tests.simulation.recipes.jobs import CALM_SECONDS, Jobs
 
 TTL = 2
 """Shorter than many faults and freezes."""
 OPTIONS = {"namespace": NAMESPACE, "timeout": 1.0, "retry_timeout": 1.5, "fail_fast": False}
 """The client gives up during some faults, so its word on the outcome is checked too."""
 TICK_SECONDS = 0.2
-STEPS = ("update", "add", "enter", "dash", "produce")
-"""A run repeats some of these, and either `flip` or `blink`."""
-
-
-class Failed(Exception):
-    """An attempt at a job fails on purpose."""
+STEPS = ("update", "add", "enter", "dash", "jobs")
+"""A run repeats some of these, and either `flip` or `blink`. The step `jobs` is in `jobs.py`."""
+_SETTLING_SECONDS = 2.0
+"""By this long after `is_over`, all members are back, and the leases of the dead have expired."""
 
 
 class Replica:
@@ -37,7 +37,9 @@ class Replica:
         self.kv = esker.connect(urls, **OPTIONS)
         self.pinned = esker.connect(home, **OPTIONS)
         """It cannot fail over, so it loses its locks, and compactions overtake its mirror."""
-        self.queues = [self.kv.queue("jobs"), self.pinned.queue("jobs")]
+        self.jobs = Jobs(
+            name, lambda: esker.connect(chance.choice([urls, home]), **OPTIONS), TTL, chance, note
+        )
         self.tokens = (f"{name}:{n}@{seams.clock.monotonic() // 1:.0f}" for n in itertools.count())
         """Each is unique, and ends with the epoch whose list and counter its call uses."""
         self.is_over = asyncio.Event()
@@ -47,10 +49,14 @@ class Replica:
         patient = self.kv.with_options(retry_timeout=None)
         async with self.kv, self.pinned, asyncio.TaskGroup() as tasks:
             mirrors = [tasks.create_task(self.follow(each)) for each in (self.kv, self.pinned)]
-            consumers = [tasks.create_task(self.consume(each)) for each in self.queues]
+            if "jobs" in steps:
+                tasks.create_task(self.jobs.run(self.kv))
+                steps = [each for each in steps if each != "jobs"]
             async with self.kv.leading("leader", self.name, self.schedule, ttl=TTL):
                 loops = [tasks.create_task(self.repeat(getattr(self, each))) for each in steps * 2]
                 await self.is_over.wait()
+                self.note("calm", calm := seams.clock.monotonic() + _SETTLING_SECONDS)
+                self.jobs.ends_at = calm + CALM_SECONDS
                 self.awaited = "its calls"
                 await asyncio.wait(loops)
                 self.awaited = "a tick"
@@ -63,10 +69,6 @@ class Replica:
             await patient.txn(then=[op.put(f"flags/end-{self.name}", "")], idempotent=True)
             await asyncio.wait(mirrors)
             self.awaited = "an empty queue"
-            while await patient.queue("jobs").count():  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
-            for consumer in consumers:
-                consumer.cancel()
         self.awaited = ""
 
     async def repeat(self, step: Callable[[], Awaitable[None]]) -> None:
@@ -143,32 +145,6 @@ class Replica:
         for _ in range(3):
             async with self.kv.lock(f"mutex/{self.chance.randrange(9)}", ttl=3 * TTL, wait=1):
                 await asyncio.sleep(self.chance.uniform(0, 0.1))
-
-    async def produce(self) -> None:
-        """A burst shares transactions."""
-
-        def put(token: str) -> Awaitable[None]:
-            return self.queues[0].put(token, id=self.chance.choice([token, None]))
-
-        count = 20 if self.chance.random() < 0.02 else 1
-        await asyncio.gather(*(self.call("put", put) for _ in range(count)))
-
-    async def consume(self, queue: esker.client.Queue) -> None:
-        kv = self.kv if queue is self.queues[0] else self.pinned
-        while True:
-            delay = int(self.chance.random() < 0.1)
-            with suppress(Error, Failed):
-                async with queue.take(ttl=TTL, max_attempts=ATTEMPTS, retry_after=delay) as job:
-                    await self.work(kv, job)
-
-    async def work(self, kv: esker.client.Client, job: Job) -> None:
-        self.note("delivery", job.value.decode(), job.attempt)
-        signature = b"%b %d" % (job.value, job.attempt)
-        job.on_done(op.put("done", signature))
-        await kv.put("worked", signature)
-        await asyncio.sleep(self.chance.uniform(0, 0.08))
-        if self.chance.random() < 0.25:
-            raise Failed
 
     async def schedule(self, lock: Lock) -> None:
         async for tick in lock.ticks("clock", every=TICK_SECONDS, missed="all"):

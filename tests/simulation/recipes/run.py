@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import bisect
 from collections import Counter, defaultdict
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from itertools import count
 from random import Random
+from traceback import format_exception_only
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -20,14 +21,15 @@ from unittest.mock import patch
 import esker
 from esker.client import Error, messages, op, rpcs
 from esker.client.keys import watch
-from esker.client.recipes.queues import layout
+from esker.client.recipes.queues import consumer, layout, queue
 from esker.client.runtime import seams
 from esker.mvcc.revision import first_row_key
 from tests.chaos.history import Event
 from tests.chaos.model import Row
 from tests.simulation.history import Violation
 from tests.simulation.journal import Journal
-from tests.simulation.recipes.checks import CONSTANT, NAMESPACE, Evidence, violations
+from tests.simulation.recipes.checks import CONSTANT, violations
+from tests.simulation.recipes.evidence import NAMESPACE, RECORD_SECONDS, START, Evidence
 from tests.simulation.recipes.proxy import Proxy
 from tests.simulation.recipes.replica import STEPS, TTL, Replica
 from tests.simulation.scenario import SilentObserver, founded
@@ -38,9 +40,32 @@ MEMBERS = ("m1", "m2", "m3")
 _FAULT_SECONDS = 8.0
 _CALM_SECONDS = 2.0
 _ENDING_SECONDS = 90.0
-_RECORD_SECONDS = 0.05
-_START = 1_800_000_000
-"""The Unix time at which a run starts."""
+
+
+@contextmanager
+def simulated_clients(proxy: Proxy) -> Iterator[None]:
+    """Connect clients through `proxy`, and hide all that differs between processes and machines,
+    such as the paths in a traceback.
+    """
+    loop = proxy.cluster.loop
+    clock = SimpleNamespace(
+        monotonic=loop.time,
+        time=lambda: START + loop.time(),
+        time_ns=lambda: int((START + loop.time()) * 1e9),
+    )
+    with ExitStack() as stack:
+        for owner, name, value in (
+            (loop, "create_connection", proxy.create_connection),
+            (seams, "clock", clock),
+            (seams, "random", proxy.cluster.random),
+            (layout, "_last", SimpleNamespace()),
+            (consumer, "socket", SimpleNamespace(gethostname=lambda: "host")),
+            (consumer, "os", SimpleNamespace(getpid=lambda: 1)),
+            (queue, "traceback", SimpleNamespace(format_exception=format_exception_only)),
+            (queue, "delaying_sigterm", nullcontext),
+        ):
+            stack.enter_context(patch.object(owner, name, value))
+        yield
 
 
 class RecipeRun:
@@ -78,22 +103,12 @@ class RecipeRun:
 
     def run(self) -> None:
         """Raises Violation."""
-        loop = self.loop
-        clock = SimpleNamespace(
-            monotonic=loop.time,
-            time=lambda: _START + loop.time(),
-            time_ns=lambda: int((_START + loop.time()) * 1e9),
-        )
-        with ExitStack() as stack:
-            stack.callback(loop.close)
-            for owner, name, value in (
-                (loop, "create_connection", self._proxy.create_connection),
-                (seams, "clock", clock),
-                (seams, "random", self._random),
-                (layout, "_last", SimpleNamespace()),
-                (watch, "_EXACT_PROGRESS_VERSION", [99 if self._is_old_etcd else 0]),
-            ):
-                stack.enter_context(patch.object(owner, name, value))
+        loop, exact_from = self.loop, [99 if self._is_old_etcd else 0]
+        with (
+            closing(loop),
+            simulated_clients(self._proxy),
+            patch.object(watch, "_EXACT_PROGRESS_VERSION", exact_from),
+        ):
             try:
                 loop.run_until_complete(self._main())
             finally:
@@ -163,7 +178,7 @@ class RecipeRun:
         """
         while True:
             await asyncio.sleep(self._random.uniform(0, 1))
-            area = self._random.choice([*["jobs/lock:", "permits/"] * 4, "leader/", ".esker/"])
+            area = self._random.choice([*["jobs/live:", "permits/"] * 4, "leader/", ".esker/"])
             with suppress(Error):
                 await kv.compact(self._applied[-1][1])
                 async for oldest in kv.range(area, prefix=True, order="create_revision", limit=1):
@@ -214,7 +229,7 @@ class RecipeRun:
     async def _keep_recording(self) -> None:
         while True:
             self._record()
-            await asyncio.sleep(_RECORD_SECONDS)
+            await asyncio.sleep(RECORD_SECONDS)
 
     def _record(self) -> None:
         for member in self._cluster.living():

@@ -6,10 +6,9 @@ import pytest
 
 from tests.chaos.history import Event
 from tests.chaos.model import Row
-from tests.simulation.recipes.checks import NAMESPACE, Evidence, violations
+from tests.simulation.recipes.checks import violations
+from tests.simulation.recipes.evidence import NAMESPACE, Evidence
 
-FINISH = {"jobs/lock:p": None, "jobs/job:p": None, "jobs/attempts:p": None}
-CLAIM = {"jobs/lock:p": "", "jobs/attempts:p": ""}
 REVISIONS = {
     10: {"flags/a": "1", "flags/b": "1"},
     12: {"flags/a": None, "flags/b": "2"},
@@ -20,12 +19,6 @@ REVISIONS = {
     33: {"holder": "permits/b"},
     34: {"permits/b": None},
     35: {"holder": "permits/a"},
-    40: {"jobs/job:p": "j1"},
-    41: CLAIM,
-    42: {"worked": "j1 1"},
-    43: {"jobs/lock:p": None},
-    45: CLAIM,
-    47: FINISH | {"done": "j1 2"},
     50: {"leader/y": ""},
     51: {"leader/x": ""},
     52: {"tick": "7 leader/y"},
@@ -40,9 +33,6 @@ NOTES = [
     ["update", "u3", "unknown", None],
     ["add", "a1", "unknown", None],
     ["add", "a2", "ok", 2],
-    ["put", "j1", "ok", None],
-    ["delivery", "j1", 1],
-    ["delivery", "j1", 2],
 ]
 
 
@@ -77,16 +67,6 @@ def test_the_history_is_legal():
         ({21: {"counters/": "1"}}, None, "add: counters/ is 1"),
         ({33: {"holder": "permits/a"}}, None, "semaphore: b'permits/a' wrote at 33"),
         ({36: {"holder": "permits/b"}}, None, "semaphore: b'permits/b' wrote at 36"),
-        ({}, ["put", "j2", "ok", None], "queue: j2 is ok, and was applied 0"),
-        ({48: {"jobs/job:q": "j1"}}, None, "queue: j1 is ok, and was applied 2"),
-        ({44: {"worked": "j1 1"}}, None, "queue: attempt 1 at j1 wrote worked at 44"),
-        ({47: FINISH | {"done": "j1 1"}}, None, "queue: attempt 1 at j1 wrote done at 47"),
-        ({46: {"done": "j1 2"}}, None, "queue: j1 ended 2 times"),
-        ({48: {"jobs/job:q": "j2"}, 49: {"jobs/job:q": None}}, None, "queue: j2 ended 0 times"),
-        ({42: {"jobs/dead/job:q": "j1"}}, None, "queue: j1 became a dead letter"),
-        ({}, ["delivery", "j1", 3], "queue: attempt 3 at j1 was delivered"),
-        ({}, ["delivery", "j1", 2], "queue: attempt 2 at j1 was delivered 2 times"),
-        ({48: {"jobs/id:j1": ""}}, None, "queue: the drained queue has left"),
         ({55: {"tick": "8 leader/x"}}, None, "ticks: tick 8 follows tick 8"),
         ({55: {"tick": "10 leader/x"}}, None, "ticks: tick 10 follows tick 8"),
         ({55: {"tick": "9 leader/y"}}, None, "ticks: leader/y committed tick 9"),

@@ -26,7 +26,7 @@ from esker.client import Error, Lock, ScheduleAhead, op
 from esker.client.recipes import ticks
 from esker.client.runtime import seams
 from tests.simulation.recipes import run
-from tests.simulation.recipes.checks import Evidence
+from tests.simulation.recipes.evidence import Evidence
 from tests.simulation.recipes.replica import OPTIONS, TTL
 from tests.simulation.test_simulation import in_two_tiers
 

@@ -137,7 +137,7 @@ class Consumer:
         for held in self._held:
             if held.task is caller:
                 held.scope = None  # Canceling its block would cancel the closing itself.
-        if not self._held:
+        if not self._runs:  # A claim that is on its way has to arrive before it can be given back.
             self._task.cancel()
         await asyncio.wait([self._task], timeout=RELEASE_SECONDS)
         self._task.cancel()

@@ -115,10 +115,11 @@ class Endings:
             count = len(batch.then) + len(operations) + 3 * (len(by_run) + 1)
             is_large = count > _OPERATIONS_MAX or batch.size + size > runs.BYTES_MAX
             # All conditions are checked before any operation, so these would miss an earlier job's.
+            # A claim would miss the jobs that these put, and delete them with their neighbors.
             is_conditional = any(isinstance(each, TxnRequest) for each in operations)
             if batch.jobs and (is_large or is_conditional or held.is_solo):
                 break
-            batch.has_room = not (is_large or held.is_solo)
+            batch.has_room = not (is_large or is_conditional or held.is_solo)
             batch.jobs.append(self._waiting.popleft())
             batch.then += operations
             batch.size += size

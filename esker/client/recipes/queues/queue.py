@@ -297,8 +297,6 @@ class Queue:
             try:
                 async with asyncio.timeout(None) as scope:
                     held.scope, held.task = scope, asyncio.current_task()
-                    if held.record.crashes:
-                        await self._shared.consumers.get().solitude.until_alone(held)
                     with held.claim.fence():
                         yield Job(held, terms.max_attempts, on_done)
             except TimeoutError:
@@ -321,7 +319,7 @@ class Queue:
             log.warning("the job %r of the queue %r is now a dead letter", job_id, name)
 
     async def _next(self, terms: _Terms, wait: float | None) -> tuple[Consumer, Held]:
-        """Return a job that has attempts left."""
+        """Return a job that has attempts left, and may start now."""
         deadline = None if wait is None else seams.clock.monotonic() + wait
         while True:
             fences = self._kv.fences
@@ -339,10 +337,16 @@ class Queue:
             if record.attempts >= terms.max_attempts or record.crashes >= CRASHES_MAX:
                 # Its last attempt has crashed, so nobody has made it a dead letter.
                 await self._end(consumer, held, Bury(record))
-            elif held.error:
+                continue
+            try:
+                if record.crashes and not held.error:
+                    await self._shared.consumers.get().solitude.until_alone(held)
+            except asyncio.CancelledError:
                 await self._end(consumer, held, Requeue(record))
-            else:
+                raise
+            if not held.error:
                 return consumer, held
+            await self._end(consumer, held, Requeue(record))
 
     async def _next_by(
         self, consumer: Consumer, deadline: float, *, is_nested: bool

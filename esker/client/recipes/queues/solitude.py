@@ -38,10 +38,14 @@ class Solitude:
         return held
 
     async def until_alone(self, suspect: Held) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(DRAIN_SECONDS):
-                while self._running or self._suspects[0] is not suspect:
-                    await self._changed.wait()
+        """This also returns if its claim is lost."""
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(DRAIN_SECONDS) as suspect.scope:
+                    while self._running or self._suspects[0] is not suspect:
+                        await self._changed.wait()
+        finally:
+            suspect.scope = None
 
     def leave(self, held: Held) -> None:
         self._running.discard(held)
