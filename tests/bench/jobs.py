@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
+import os
 import re
+import subprocess
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from functools import wraps
+from functools import partial, wraps
 from statistics import median
 
 import esker
 from esker.client.probes import read_page
-from tests.bench.job_queues import OPEN, PAYLOAD, JobQueue, working
+from tests.bench.job_queues import OPEN, PAYLOAD, JobQueue, start_postgresql, working
 from tests.bench.rig import Rig, megabytes, row
 
 JOBS_PER_SLOT, JOBS_MIN = 250, 1000
@@ -130,3 +134,42 @@ async def idle_workers(rig: Rig, workers: int) -> None:
             await kv.queue("jobs").put(PAYLOAD)
             await asyncio.sleep(0.5)
         rig.figures["calls per job"] = (await calls() - before) / 20
+
+
+@row("jobs: {:,} Django tasks", 1000, 1000, rival="django-tasks-db")
+def django(rig: Rig, tasks: int) -> None:
+    """One process enqueues them, and then one worker with its default settings runs them."""
+    settings: dict[str, object]
+    if rig.side == "esker":
+        options = {"DIRECTORY": str(rig.directory / "kv")}
+        backend = {"BACKEND": "esker.django.TaskBackend", "OPTIONS": options}
+        settings, command = {"INSTALLED_APPS": ["django_tasks", "esker.django"]}, "esker_worker"
+    else:
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"}
+        database |= {"USER": "postgres", "HOST": "127.0.0.1", "PORT": start_postgresql(rig)}
+        database |= {"CONN_MAX_AGE": None}
+        backend, command = {"BACKEND": "django_tasks_db.DatabaseBackend"}, "db_worker"
+        settings = {
+            "INSTALLED_APPS": ["django_tasks", "django_tasks_db"],
+            "DATABASES": {"default": database},
+        }
+    reports, report = os.pipe()
+    variables = {
+        **os.environ,
+        "DJANGO_SETTINGS_MODULE": "tests.bench.django_site",
+        "SETTINGS": json.dumps(settings | {"TASKS": {"default": backend}}),
+        "REPORT_FD": str(report),
+    }
+    start = partial(subprocess.Popen, env=variables, pass_fds=[report], stdout=subprocess.DEVNULL)
+    manage = [sys.executable, "-m", "django"]
+    assert rig.side == "esker" or start([*manage, "migrate"]).wait() == 0
+    enqueue = [sys.executable, "-m", "tests.bench.django_site", str(tasks)]
+    seconds = float(subprocess.check_output(enqueue, env=variables))
+    rig.figures["enqueue, µs"] = seconds / (tasks - 1) * 1e6
+    rig.callback(rig.enter_context(start([*manage, command])).terminate)
+    os.close(report)
+    with open(reports, "rb") as done:
+        done.read(1)
+        started = time.perf_counter()
+        assert len(done.read(tasks - 1)) == tasks - 1
+        rig.figures["run, µs"] = (time.perf_counter() - started) / (tasks - 1) * 1e6
