@@ -207,3 +207,32 @@ groups:
         annotations:
           summary: "The newest snapshot of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
           solution: "See the log of `eskerctl backup run`. Check the free space in its TMPDIR and on the members."
+
+  # These come from `eskerctl queue export`.
+  - name: esker-queues
+    rules:
+      - alert: EskerQueueBehind
+        expr: max by (namespace, job, queue) (esker_queue_age_seconds) > 15 * 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A job of the queue {{ $labels.queue }} has been ready for {{ $value | humanizeDuration }}."
+          solution: "Start workers, or add more. `eskerctl queue jobs QUEUE --state running` shows what they are doing."
+
+      - alert: EskerDeadLetters
+        expr: max by (namespace, job, queue) (esker_queue_jobs{state="dead"}) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "The queue {{ $labels.queue }} has given up {{ $value }} of its jobs."
+          solution: "`eskerctl queue jobs QUEUE --state dead --long` shows why. Then use `queue retry` or `queue remove`."
+
+      - alert: EskerQueuesUnreadable
+        # The second case is an exporter that has stopped.
+        expr: >
+          group by (namespace, job) (last_over_time(esker_queues_readable[1d]))
+          unless on (namespace, job) esker_queues_readable == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} does not report on its queues."
+          solution: "Start `eskerctl queue export`, or see its log."

@@ -14,7 +14,7 @@ from esker.client.recipes.batches import Batcher
 from esker.client.recipes.contenders import find_leader, follow_leaders
 from esker.client.recipes.expiry import Expiry, check_ttl
 from esker.client.recipes.leading import Candidate, Work, check_work, lead
-from esker.client.recipes.locks import Lock, hold_lock
+from esker.client.recipes.locks import Lock, hold_lock, own_process
 from esker.client.recipes.mirrors import Mirror
 from esker.client.recipes.presence import hold_presence
 from esker.client.recipes.queues.queue import Queue, Queues
@@ -177,7 +177,7 @@ class Client(KeyClient):
             LockLost: The lease or the key was lost, while waiting or afterwards. The block is
                 canceled at its current `await`.
         """
-        return hold_lock(self, to_bytes(name), b"", ttl, wait, limit=limit)
+        return hold_lock(self, to_bytes(name), own_process(), ttl, wait, limit=limit)
 
     def campaign(
         self, name: Data, value: Data, *, ttl: int = 10, wait: float | None = None

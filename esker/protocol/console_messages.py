@@ -26,7 +26,7 @@ class DescribeResponse(ApiMessage):
 
 
 class JobRequest(ApiMessage):
-    """One step of an undo or a space recovery. See `esker.ctl.ui.jobs`."""
+    """One step of an undo, a space recovery or the Jobs view. See `esker.ctl.ui.jobs`."""
 
     job: str = ""
     revision: int = 0
@@ -34,6 +34,7 @@ class JobRequest(ApiMessage):
     key: bytes = b""
     range_end: bytes = b""
     previewed: int = 0
+    job_id: bytes = b""
 
 
 class JobResponse(ApiMessage):

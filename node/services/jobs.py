@@ -1,4 +1,4 @@
-"""Runs the web console's undo and space recovery, which are eskerctl's, in a child process.
+"""Runs the web console's undo, space recovery and queues, which are eskerctl's, in a child process.
 
 The child is an ordinary client. It connects to a socket in a private directory, where it counts as
 the caller, so permissions, quotas and the limits on clients apply to all that it does.

@@ -260,7 +260,7 @@ def test_a_user_with_few_permissions(new_cluster: NewCluster, page: Page) -> Non
     page.shows("No events yet", ".stream")
 
 
-def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
+def test_events_and_leases(new_cluster: NewCluster, page: Page) -> None:
     member = new_cluster(1).start()[0]
     client = member.client
     leases = [int(client.call("lease/grant", {"TTL": 600})["ID"]) for _ in range(2)]
@@ -268,8 +268,7 @@ def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
         client.put(f"locks/report/{lease:x}".encode(), b"", lease=lease)
     page.open(member, "now")
     page.shows("No events yet", ".stream")
-    page.shows(f"holder {leases[0]:x}", ".claims")
-    page.shows(f"waiter {leases[1]:x}", ".claims")
+    page.shows(f"locks/report/{leases[0]:x}", ".leases")
     client.put(b"app/first", b"1")
     page.shows("app/first", ".log")
     page.press("p")
@@ -279,24 +278,7 @@ def test_events_leases_and_locks(new_cluster: NewCluster, page: Page) -> None:
     page.shows("app/second", ".log")
     client.call("lease/revoke", {"ID": str(leases[0])})
     page.shows("deleted", ".log")
-    page.shows(f"holder {leases[1]:x}", ".claims")
-
-
-def test_a_lock_among_many_leases(new_cluster: NewCluster, page: Page) -> None:
-    member = new_cluster(1).start()[0]
-    client = member.client
-    for _ in range(60):
-        client.call("lease/grant", {"TTL": 600})
-    last = int(client.call("lease/grant", {"TTL": 6000})["ID"])
-    client.put(f"locks/report/{last:x}".encode(), b"", lease=last)
-    page.open(member, "now")
-    page.shows("50 of 61", ".side")
-    assert "No locks are held." not in page.text()
-    page.click("Search all leases")
-    page.shows(f"holder {last:x}", ".claims")
-    client.call("lease/grant", {"TTL": 600})
-    page.shows("50 of 62", ".side")
-    assert f"holder {last:x}" in page.text(".claims")
+    page.hides(f"{leases[0]:x}", ".leases")
 
 
 def test_sizes_match_the_cli(new_cluster: NewCluster, page: Page) -> None:
@@ -321,7 +303,13 @@ def test_the_dark_scheme(new_cluster: NewCluster, page: Page) -> None:
     background = "return getComputedStyle(document.body).backgroundColor"
     colors = "return [...document.querySelectorAll('body *')].map(e => getComputedStyle(e).color)"
     page.open(member)
-    views = {"cluster": "healthy", "space": "largest", "data/?key=limits": "/api", "now": "No lock"}
+    views = {
+        "cluster": "healthy",
+        "space": "largest",
+        "data/?key=limits": "/api",
+        "now": "no leases",
+        "jobs": "No lock",
+    }
     for place, shown in views.items():
         page.go(place)
         page.shows(shown, "main")

@@ -285,3 +285,31 @@ EskerBackupSnapshotOld:
       The newest snapshot of esker-backup is 3h 15m 0s old.: { severity: warning, namespace: a, job: esker-backup }
   the next snapshot is due:
     series: esker_backup_snapshot_age_seconds{job="esker-backup",instance="b"} 2700+60x15
+
+EskerQueueBehind:
+  its workers have stopped:
+    series: esker_queue_age_seconds{job="queues",instance="e",queue="mail"} 900+60x15
+    fires:
+      A job of the queue mail has been ready for 30m 0s.: { severity: warning, job: queues, queue: mail }
+  a burst is worked off:
+    series: esker_queue_age_seconds{job="queues",instance="e",queue="mail"} 0+60x10 0x5
+
+EskerDeadLetters:
+  two jobs were given up:
+    series: esker_queue_jobs{job="queues",instance="e",queue="mail",state="dead"} 0x10 2x5
+    fires:
+      The queue mail has given up 2 of its jobs.: { severity: warning, job: queues, queue: mail }
+  jobs wait for their retries:
+    series: esker_queue_jobs{job="queues",instance="e",queue="mail",state="delayed"} 9x15
+
+EskerQueuesUnreadable:
+  the cluster refuses it:
+    series: esker_queues_readable{job="queues",instance="e"} 0x15
+    fires:
+      queues does not report on its queues.: { severity: warning, job: queues }
+  it has stopped:
+    series: esker_queues_readable{job="queues",instance="e"} 1x3 stale
+    fires:
+      queues does not report on its queues.: { severity: warning, job: queues }
+  it works:
+    series: esker_queues_readable{job="queues",instance="e"} 1x15

@@ -13,6 +13,8 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from esker.backup.status import Status
+from esker.ctl.inventory import metrics
+from esker.ctl.inventory.rows import QueueRow
 from tests.cluster.certificates import Authority
 from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
@@ -181,9 +183,10 @@ def test_the_cases_use_only_series_that_exist(new_cluster: NewCluster, tmp_path:
     client.call("maintenance/alarm", alarm)
     with pytest.raises(ApiError, match="corrupt cluster"):
         client.txn(success=put)
-    of_backup = [sample for family in Status().collect() for sample in family.samples]
+    families = [*Status().collect(), *metrics.families([QueueRow("mail", 0, 0, 0, 0, 0)])]
+    of_tools = [sample for family in families for sample in family.samples]
     lines = "\n".join(case["series"] for cases in CASES.values() for case in cases.values())
-    assert missing(lines, samples(cluster) + of_backup) == []
+    assert missing(lines, samples(cluster) + of_tools) == []
 
 
 def test_every_alert_is_documented() -> None:

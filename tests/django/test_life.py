@@ -66,6 +66,17 @@ def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone
     project.script(f"assert reach(crash.get_result({result_id!r}), 'FAILED').errors")
 
 
+def test_a_worker_stops_during_an_outage(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url]}
+    worker = project.worker()
+    project.script("wait_for.enqueue('a')")
+    project.wait_for_note("waiting a")
+    alone.kill()
+    (project.home / "a").touch()
+    worker.terminate()
+    assert worker.wait(40) == 0
+
+
 def test_two_workers_enqueue_a_periodic_task_once(project: Project) -> None:
     schedule = {"task": "shop.echo", "every": 1, "args": ["tick"]}
     project.options = {"SCHEDULES": {"often": schedule}}

@@ -118,3 +118,16 @@ def test_signals_connections_and_a_dead_letter(project: Project) -> None:
         assert result.status != "FAILED" and reach(result, "SUCCESSFUL").attempts == 2
     """)
     assert project.notes().count("connected") == 2
+
+
+def test_an_error_that_is_not_unicode(project: Project) -> None:
+    project.options = {"MAX_ATTEMPTS": 1}
+    project.worker()
+    project.script("""
+        import esker
+        assert reach(fail_with.enqueue(chr(0xDCFF)), "FAILED").errors[0].exception_class is OSError
+        queue = esker.connect_blocking("./kv").queue("tasks/default.default")
+        while not (letters := list(queue.list("dead"))):
+            time.sleep(0.02)
+        assert "OSError" in letters[0].error
+    """)

@@ -19,6 +19,7 @@ from esker.client.errors import (
 from esker.client.keys import Claim, KeyClient, Lease
 from esker.client.op import Condition, Data, TxnResult
 from esker.client.recipes.contenders import claims_in, find_leader, nearest
+from esker.client.recipes.queues.consumer import process_name
 from esker.client.recipes.schedules import INFIX, Rule
 from esker.client.recipes.ticks import Missed, Tick, ticks
 from esker.protocol.kv import KeyValue
@@ -29,7 +30,9 @@ ENTRY_SECONDS_MIN = 1.0
 _POLL_SECONDS = 2.0
 """A waiter also reads this often, because a sick member just leaves its watch silent."""
 _SEMAPHORE = re.compile(rb"semaphore of ([0-9]+)")
-"""The value of a claim with a limit above 1."""
+"""The value of a claim with a limit above 1. Earlier clients would take any other for a lock's."""
+_PROCESS = b"process "
+"""The value of a lock's claim starts with this. That of an election is the program's own."""
 
 
 class Lock:
@@ -189,10 +192,10 @@ class _Place:
         newest.revision = found.revision
         before = self._claim.revision
         claims = await claims_in(self._patient, name, newest, 2 * limit - 1, before=before)
-        if mismatched := [claim for claim in claims if _limit_of(claim.value) != limit]:
+        if mismatched := [claim for claim in claims if limit_of(claim.value) != limit]:
             # The oldest claim decides the limit.
             for oldest in (await find_leader(self._patient, name)).kvs:
-                if (theirs := _limit_of(oldest.value)) != limit:
+                if (theirs := limit_of(oldest.value)) != limit:
                     raise Rejected(f"the lock {name!r} is in use with limit={theirs}, not {limit}")
             return mismatched, 1  # They will be rejected, or become the oldest. Wait to see which.
         return claims, limit
@@ -217,11 +220,22 @@ class _Place:
                     left &= {pair.key for pair in now.found(0) if pair.create_revision <= revision}
 
 
-def _limit_of(value: bytes) -> int:
+def own_process() -> bytes:
+    """Return the value with which this process claims a lock."""
+    return _PROCESS + op.to_bytes(process_name())
+
+
+def process_of(value: bytes) -> str:
+    """Return the host and process ID in a claim's value, or an empty string."""
+    is_process = re.fullmatch(_PROCESS + rb"\S*:[0-9]+", value)
+    return value.removeprefix(_PROCESS).decode(errors="replace") if is_process else ""
+
+
+def limit_of(value: bytes) -> int:
     return int(match[1]) if (match := _SEMAPHORE.fullmatch(value)) else 1
 
 
 def _check_value(value: bytes, limit: int) -> None:
     """Other clients read a claim's limit from its value."""
-    if (implied := _limit_of(value)) != limit:
+    if (implied := limit_of(value)) != limit:
         raise Rejected(f"the value {value!r} would change the limit from {limit} to {implied}")

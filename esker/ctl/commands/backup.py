@@ -16,10 +16,8 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from typing import NoReturn
-from urllib.parse import urlsplit
 
 import click
-from prometheus_client import CollectorRegistry, ProcessCollector, start_http_server
 
 from esker.backup import verification
 from esker.backup.catalog import (
@@ -50,6 +48,7 @@ from esker.backup.shipper import Shipper
 from esker.backup.status import Status
 from esker.client.settings import Settings
 from esker.ctl.executable import ESKERCTL
+from esker.ctl.listening import host_and_port, serve_metrics
 from esker.ctl.options import (
     BAD_ARGUMENTS,
     IO_ERROR,
@@ -119,7 +118,7 @@ def run(
     share_one_heap()
     client, status = new_client(no_deadline=True), Status()
     if listen_metrics:
-        _serve_metrics(listen_metrics, status)
+        serve_metrics(listen_metrics, status)
     if listen_restore:
         _serve_snapshots(listen_restore, url, client.settings)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
@@ -144,35 +143,17 @@ def _exit_on_error(work: Callable[[], None]) -> None:
         os._exit(1)
 
 
-def _serve_metrics(address: str, collector: object) -> None:
-    registry = CollectorRegistry()
-    registry.register(collector)  # type: ignore[arg-type]
-    ProcessCollector(registry=registry)
-    try:
-        host, port = _host_and_port(address)
-        start_http_server(port, host, registry)
-    except (OSError, ValueError) as error:
-        fail(f"cannot serve metrics on {address}: {error}", BAD_ARGUMENTS)
-
-
 def _serve_snapshots(address: str, destination: str, settings: Settings) -> None:
     from esker.backup.serving import SnapshotServer  # aiohttp is slow to import.
 
     try:
         server = SnapshotServer(destination, settings, ESKERCTL)
-        host, port = _host_and_port(address)
+        host, port = host_and_port(address)
         listener = dual_stack_socket(host, port) or socket.create_server((host, port))
     except (OSError, ValueError) as error:
         fail(f"cannot serve snapshots on {address}: {error}", BAD_ARGUMENTS)
     serve = partial(server.run, listener)
     threading.Thread(target=_exit_on_error, args=[serve], daemon=True).start()
-
-
-def _host_and_port(address: str) -> tuple[str, int]:
-    parts = urlsplit(f"//{address.removeprefix('http://')}")
-    if not parts.port:
-        raise ValueError("expected HOST:PORT")
-    return parts.hostname or "0.0.0.0", parts.port
 
 
 @backup.command("list")

@@ -1,4 +1,4 @@
-"""Undo and space recovery for the web console, with the code that eskerctl's commands use.
+"""Undo, space recovery and queues for the web console, with the code of eskerctl's commands.
 
 A job keeps no state: the console asks for a preview, and then names what it saw in that preview.
 `eskerctl ui` calls `run`, and a member runs this module as a child process
@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 
 from esker.client import BlockingClient, Error, KeyValue, Unavailable, connect_blocking
+from esker.ctl.ui import inventory
 from esker.doctor.recovery import NotReady, Recovery
 from esker.objects.units import human_bytes
 from esker.protocol.console_messages import JobRequest
@@ -34,6 +35,8 @@ def run(client: BlockingClient, request: JobRequest, *, is_esker: bool) -> bytes
     """Return the result as JSON. Raises the client's errors."""
     if request.job == "undo":
         return msgspec.json.encode(_undo(client, request))
+    if step := inventory.STEPS.get(request.job):
+        return msgspec.json.encode(step(client, request))
     try:
         recovery = Recovery(client, client.with_options(timeout=None), 0, relayed=is_esker)
         return msgspec.json.encode(_recover(recovery, request))

@@ -12,14 +12,20 @@ import { clock, count } from "./lib/format.js";
 import { source } from "./lib/source.js";
 import { ClusterView } from "./views/cluster.js";
 import { DataView } from "./views/data.js";
+import { JobsView } from "./views/jobs.js";
 import { NowView } from "./views/now.js";
 import { SpaceView } from "./views/space.js";
 import { TopView } from "./views/top.js";
 
 // A file has no members, and nothing happens in it.
-const VIEWS = source.kind === "file"
-  ? { space: SpaceView, data: DataView }
-  : { cluster: ClusterView, space: SpaceView, data: DataView, now: NowView, top: TopView };
+const VIEWS = source.kind === "file" ? { space: SpaceView, data: DataView } : {
+  cluster: ClusterView,
+  space: SpaceView,
+  data: DataView,
+  now: NowView,
+  top: TopView,
+  jobs: JobsView,
+};
 const [HOME] = Object.keys(VIEWS);
 const THEMES = ["system", "light", "dark"];
 

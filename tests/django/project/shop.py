@@ -60,6 +60,11 @@ def crash():
 
 
 @task
+def fail_with(text):
+    raise OSError(text)
+
+
+@task
 def leave():
     sys.exit(3)
 

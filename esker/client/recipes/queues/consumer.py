@@ -50,6 +50,11 @@ RELEASE_SECONDS = 5.0
 """How long a shutdown waits for its jobs to be given back."""
 
 
+def process_name() -> str:
+    """Return how this process appears to an operator, as a worker or as a lock's holder."""
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
 class _Taker(NamedTuple):
     """`result` gets None if there is no job by the `deadline`. With `is_nested`, it is in a job."""
 
@@ -161,7 +166,7 @@ class Consumer:
     async def _claim_and_serve(self) -> None:
         """Return once it is unused, or has lost its lease. Raises what the takers should get."""
         owner = seams.random.randbytes(8).hex().encode()
-        key, holder = self._layout.live + owner, f"{socket.gethostname()}:{os.getpid()}"
+        key, holder = self._layout.live + owner, process_name()
         try:
             async with self._kv.claim(key, holder, ttl=self._ttl, lost=JobLost) as claim:
                 await self._serve_and_stop(claim, owner)

@@ -78,7 +78,7 @@ export function call(path, body = {}, options = {}) {
   );
 }
 
-// Run a step of an undo or a space recovery (esker/ctl/ui/jobs.py), and return its result.
+// Run a step of esker/ctl/ui/jobs.py, such as an undo, and return its result.
 export const job = async (name, fields = {}) =>
   (await call("maintenance/job", { job: name, ...fields }, { seconds: 3600 })).result;
 

@@ -1,4 +1,4 @@
-// The Now view: live events, leases and locks.
+// The Now view: live events and leases.
 //
 // URL: #now/PREFIX
 
@@ -17,7 +17,7 @@ import {
 import { h, render } from "../lib/dom.js";
 import { clock, count, duration, hex, plural, size } from "../lib/format.js";
 import { folderOf } from "../lib/listing.js";
-import { allLeases, claimsOf, namesOf, readLeases } from "../lib/leases.js";
+import { readLeases } from "../lib/leases.js";
 import { needsServer, valuesButton } from "../lib/objects.js";
 import { permissions } from "../lib/permissions.js";
 import { kindOf } from "../lib/values.js";
@@ -33,12 +33,10 @@ export class NowView {
   constructor(root, path) {
     this.root = root;
     this.stream = h("section", { class: "stream", "aria-label": "Events" });
-    this.side = h("section", { class: "side", "aria-label": "Leases and locks" });
+    this.side = h("section", { class: "side", "aria-label": "Leases" });
     root.append(this.stream, this.side);
     this.end = () => {};
     this.leases = null;
-    this.names = new Set();
-    this.claims = [];
     this.timers = [
       setInterval(() => this.draw(), DRAW_PAUSE),
       setInterval(() => this.readLeases(), LEASES_PAUSE),
@@ -161,8 +159,8 @@ export class NowView {
           onclick: () => this.pause(),
         }, this.paused ? "Resume" : "Pause"),
         valuesButton(() => {
+          this.changed = true;
           this.draw();
-          this.drawSide();
         }),
       ),
       this.problem && h("p", { class: "said bad" }, `Not receiving events: ${this.problem}.`),
@@ -177,8 +175,6 @@ export class NowView {
     this.reading = true;
     try {
       this.leases = await readLeases();
-      for (const name of namesOf(this.leases.shown)) this.names.add(name);
-      this.claims = await claimsOf(this.names);
       this.trouble = "";
     } catch (error) {
       this.trouble = error.message;
@@ -187,69 +183,17 @@ export class NowView {
     if (!this.closed) this.drawSide();
   }
 
-  // Search all leases for locks. This costs a request per lease, so it runs only on demand.
-  async search() {
-    let read = 0;
-    this.searching = true;
-    this.drawSide();
-    try {
-      for await (const leases of allLeases()) {
-        if (this.closed) return;
-        for (const name of namesOf(leases)) this.names.add(name);
-        read += leases.length;
-        this.searched = `Searched ${plural(read, "lease")} at ${clock(new Date())}.`;
-        this.drawSide();
-      }
-      this.claims = await claimsOf(this.names);
-    } catch (error) {
-      this.searched = `The search failed: ${error.message}.`;
-    }
-    this.searching = false;
-    this.drawSide();
-  }
-
-  locks() {
-    const { complete, total, shown } = this.leases;
-    const more = this.names.size - this.claims.length;
-    return [
-      this.claims.length > 0 && h("ul", { class: "claims" }, this.claims.map(claim)),
-      more > 0 && h("p", { class: "empty" }, `Not shown: ${plural(more, "lock")}.`),
-      complete && !this.names.size && h("p", { class: "empty" }, "No locks are held."),
-      !complete && [
-        h(
-          "p",
-          { class: "empty" },
-          `This view tracks ${shown.length} of ${
-            count(total)
-          } leases. The other leases may hold locks. `,
-          this.searched,
-        ),
-        h(
-          "p",
-          { class: "empty" },
-          h(
-            "button",
-            { disabled: this.searching, onclick: () => this.search() },
-            "Search all leases",
-          ),
-        ),
-      ],
-    ];
-  }
-
   drawSide() {
     if (this.trouble) {
       render(
         this.side,
-        h("p", { class: "said bad" }, `The leases and locks cannot be read: ${this.trouble}.`),
+        h("p", { class: "said bad" }, `The leases cannot be read: ${this.trouble}.`),
       );
       return;
     }
     const { total, shown } = this.leases;
     render(
       this.side,
-      h("h2", {}, "Locks and elections"),
-      this.locks(),
       h(
         "h2",
         {},
@@ -318,19 +262,5 @@ function lease({ id, ttl, granted, keys }) {
     keys.slice(0, 3).map((key) => h("a", { class: "key", href: keyAddress(key) }, keyText(key))),
     keys.length > 3 && h("small", {}, `and ${plural(keys.length - 3, "more key")}`),
     !keys.length && h("small", {}, "no keys"),
-  );
-}
-
-function claim({ name, queue, total }) {
-  const [holder, ...waiting] = queue;
-  const value = (text) => h("span", { class: "said-value", title: text }, text);
-  const who = (kv) => [h("code", {}, hex(kv.lease)), kv.value && value(preview(kv))];
-  return h(
-    "li",
-    { "data-id": name },
-    h("b", { class: "key" }, name),
-    h("div", {}, h("span", { class: "role leader" }, "holder "), who(holder)),
-    waiting.slice(0, 4).map((kv) => h("div", {}, h("span", { class: "role" }, "waiter "), who(kv))),
-    total > 5 && h("small", {}, plural(total - 5, "more waiter")),
   );
 }
