@@ -146,11 +146,12 @@ install_minio() { conda minio 'minio-server=2024.12.*'; }
 # the virtual environment, on the backport django-tasks.
 install_django() {
     [ -z "${DJANGO_PYTHON:-}" ] || return 0
-    conda python3.12 python=3.12 pip || return
-    local python prefix="$PWD/build/django"
-    python=$(command -v python3.12) || return 0
-    "$python" -m venv "$prefix" &&
-        "$prefix/bin/pip" install --quiet 'django>=6' gunicorn --editable . || return
+    command -v micromamba >/dev/null || return 0
+    local prefix="$PWD/build/django"
+    [ -x "$prefix/bin/python" ] ||
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge python=3.12 pip \
+            >/dev/null || return
+    "$prefix/bin/python" -m pip install --quiet 'django>=6' gunicorn --editable . || return
     export DJANGO_PYTHON="$prefix/bin/python"
 }
 
