@@ -55,7 +55,8 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 @pytest.mark.gate
 @pytest.mark.parametrize(
-    "seed", [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (26, 45, RECIPE_SEEDS))]
+    "seed",
+    [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (26, 45, RECIPE_SEEDS + 3))],
 )
 def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
     """A run must not depend on hash order or on object addresses."""

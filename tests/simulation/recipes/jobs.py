@@ -52,6 +52,9 @@ class Jobs:
         async with asyncio.TaskGroup() as tasks:
             workers = tasks.create_task(self.run_clients())
             await asyncio.gather(self.repeat(self.produce, kv), self.repeat(self.meddle, kv))
+            await asyncio.sleep(self.chance.uniform(0, 1))
+            await self.put(kv, is_quick=False)  # This one has to wake a worker.
+            await asyncio.sleep(0.1)  # An interrupted put may still be on its way.
             while await kv.with_options(retry_timeout=None).queue("jobs").count():  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
             workers.cancel()
@@ -122,6 +125,8 @@ class Jobs:
         note = partial(self.note, "shift", shift, slots, seams.clock.monotonic())
         try:
             await asyncio.sleep(self.chance.uniform(0.1, 2))
+            if self.is_over:  # A new shift would find the jobs that an idle worker has missed.
+                await asyncio.Event().wait()
         finally:
             note(seams.clock.monotonic())
             try:
