@@ -95,7 +95,8 @@ HashKVResponse: header 1 ResponseHeader, hash 2 uint32, compact_revision 3 int64
 SnapshotResponse: remaining_bytes 2 uint64, blob 3 bytes, version 4 string
 
 QuotaRequest: action 1 QuotaAction, quota 2 int64
-QuotaResponse: header 1 ResponseHeader, quota 2 int64, replicated 3 bool, lowered 4 bool
+QuotaResponse: header 1 ResponseHeader, quota 2 int64, replicated 3 bool, lowered 4 bool,
+    used 5 int64
 PrefixQuotaRequest: action 1 QuotaAction, prefix 2 bytes, max_bytes 3 int64, max_keys 4 int64
 PrefixUsage: prefix 1 bytes, max_bytes 2 int64, max_keys 3 int64, used_bytes 4 int64,
     used_keys 5 int64, counting 6 bool
@@ -107,7 +108,7 @@ SpaceResponse: header 1 ResponseHeader, percent 2 uint32, report 3 json
 DescribeRequest: values 1 bytes[], reveal 2 bool
 DescribeResponse: description 1 json
 JobRequest: job 1 string, revision 2 int64, member 3 uint64, key 4 bytes, range_end 5 bytes,
-    previewed 6 int64
+    previewed 6 int64, job_id 7 bytes
 JobResponse: result 1 json
 TimesResponse: header 1 ResponseHeader, times 2 json
 TopResponse: header 1 ResponseHeader, report 2 json
