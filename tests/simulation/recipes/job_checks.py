@@ -1,10 +1,13 @@
-"""The queue's guarantees, judged by where its jobs were and by the notes of `jobs.py`:
+"""The queue's guarantees, judged by where its jobs were and by the notes of `jobs.py`.
 
-["put", TOKEN, *Put]                   a later one replaces an "unknown"
-["retry" or "remove", CALL, ID, START, END]    END is infinite until the call has returned
-["delivery", *Delivery]
-["shift", NAME, SLOTS, START, END]     a worker that has wanted jobs
-["calm", TIME]                         from then on, no fault has any effect
+The notes are
+
+    ["put", TOKEN, *Put]                           a later one replaces an "unknown"
+    ["retry" or "remove", CALL, ID, START, END]    END is infinite until the call has returned
+    ["delivery", *Delivery]
+    ["shift", NAME, SLOTS, START, END]             a worker that has wanted jobs
+    ["close", CLIENT, TIME]
+    ["calm", TIME]                                 from then on, no fault has any effect
 """
 
 from __future__ import annotations
@@ -197,14 +200,16 @@ class Judge:
         after, old = stay.next, stay.spot.record
         assert after is not None
         new, attempts = after.record, old.attempts + 1
-        if stay.is_orphan:
+        is_given_back = (after.state, after.due, new) == ("later", 0, old)
+        # A client that is closed may still give a job back just after its lease has ended.
+        if stay.is_orphan and not (is_given_back and self.was_closed(delivery)):
             self.counts["jobs: lost their worker"] += 1
             if stay.start > self.evidence.seen_before(self.calm):
                 return "lost its worker without a fault"
             expected = replace(old, attempts=attempts, crashes=old.crashes + 1, error=WORKER_LOST)
             is_right = (after.state, after.due, new) == ("later", 0, expected)
             return "" if is_right else "was not charged one attempt for its dead worker"
-        if (after.state, after.due, new) == ("later", 0, old):
+        if is_given_back:
             self.counts[f"jobs: given back {'in a shutdown' if delivery else 'unstarted'}"] += 1
             is_timed = delivery and delivery.end > self.calm
             in_time = self.evidence.seen_before(delivery.end + PROMPT_SECONDS) if delivery else 0
@@ -223,6 +228,13 @@ class Judge:
         if (after.state, new.attempts, new.crashes) != ("later", attempts, 0):
             return "was not charged one attempt for its failure"
         return self.judge_backoff(stay, delivery)
+
+    def was_closed(self, delivery: Delivery | None) -> bool:
+        """Whether `close` has interrupted it. Without a delivery, the client is not known."""
+        return delivery is None or any(
+            client == delivery.client and time <= delivery.end
+            for client, time in self.evidence.noted("close")
+        )
 
     def judge_backoff(self, stay: Stay, delivery: Delivery) -> str:
         """The delay starts between the exception and the revision that stores it."""

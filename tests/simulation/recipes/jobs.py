@@ -131,6 +131,7 @@ class Jobs:
             note(seams.clock.monotonic())
             try:
                 if is_last:
+                    self.note("close", client, seams.clock.monotonic())
                     await kv.close()
             finally:
                 task.cancel()
