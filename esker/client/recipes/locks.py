@@ -19,9 +19,9 @@ from esker.client.errors import (
 from esker.client.keys import Claim, KeyClient, Lease
 from esker.client.op import Condition, Data, TxnResult
 from esker.client.recipes.contenders import claims_in, find_leader, nearest
-from esker.client.recipes.queues.consumer import process_name
 from esker.client.recipes.schedules import INFIX, Rule
 from esker.client.recipes.ticks import Missed, Tick, ticks
+from esker.client.runtime import seams
 from esker.protocol.kv import KeyValue
 from esker.protocol.messages import PutRequest, RangeRequest, RangeResponse
 
@@ -222,7 +222,7 @@ class _Place:
 
 def own_process() -> bytes:
     """Return the value with which this process claims a lock."""
-    return _PROCESS + op.to_bytes(process_name())
+    return _PROCESS + op.to_bytes(seams.process_name())
 
 
 def process_of(value: bytes) -> str:

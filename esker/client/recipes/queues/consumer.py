@@ -8,8 +8,6 @@ claims a job for each one that is finishing, so a job costs at most one round tr
 from __future__ import annotations
 
 import asyncio
-import os
-import socket
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -48,11 +46,6 @@ _LINGER_SECONDS = 0.5
 """How long a consumer without takers or jobs keeps its lease."""
 RELEASE_SECONDS = 5.0
 """How long a shutdown waits for its jobs to be given back."""
-
-
-def process_name() -> str:
-    """Return how this process appears to an operator, as a worker or as a lock's holder."""
-    return f"{socket.gethostname()}:{os.getpid()}"
 
 
 class _Taker(NamedTuple):
@@ -166,7 +159,7 @@ class Consumer:
     async def _claim_and_serve(self) -> None:
         """Return once it is unused, or has lost its lease. Raises what the takers should get."""
         owner = seams.random.randbytes(8).hex().encode()
-        key, holder = self._layout.live + owner, process_name()
+        key, holder = self._layout.live + owner, seams.process_name()
         try:
             async with self._kv.claim(key, holder, ttl=self._ttl, lost=JobLost) as claim:
                 await self._serve_and_stop(claim, owner)

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from esker.client import op
-from esker.client.errors import Compacted, RequestTooLarge
+from esker.client.errors import Compacted, OutcomeUnknown, RequestTooLarge
 from esker.client.keys import KeyClient
 from esker.client.op import Data, Operation, to_bytes
 from esker.client.recipes.batches import Entry, settle, waiting_in
@@ -131,12 +131,12 @@ class Puts:
             else:
                 settle(entry, await self._was_written(entry.item.key, result.revision) or None)
 
-    async def _was_written(self, key: bytes, revision: int) -> bool:
+    async def _was_written(self, key: bytes, revision: int) -> bool | OutcomeUnknown:
         """Find out what a transaction has done whose response was lost."""
         with suppress(Compacted):
             pair = await self._kv.with_options(retry_timeout=None).get(key, revision=revision)
             return pair is not None and pair.mod_revision == revision
-        return True
+        return OutcomeUnknown("the put's response was lost, and its revision has been compacted")
 
 
 def _outcome(response: object) -> bool | None:

@@ -173,6 +173,7 @@ class Queue:
 
         Raises:
             QueueFull: The database has no room left for a longer queue.
+            OutcomeUnknown: Its response was lost, and the cluster cannot tell what it did.
         """
         new = NewJob.of(self._layout, value, id, priority=priority, delay=delay, at=at)
         kv, name, size = self._kv, self._layout.name, len(new.job.data) + len(new.job.place)
@@ -314,6 +315,9 @@ class Queue:
     async def _end(self, consumer: Consumer, held: Held, outcome: Outcome) -> None:
         ended = consumer.end(held, outcome)
         await asyncio.wait([ended], timeout=RELEASE_SECONDS)
+        if ended.done() and ended.result() and isinstance(held.outcome, Done):
+            # It was canceled while its `on_done` was on the way, which has then been rejected.
+            await asyncio.wait([ended := consumer.end(held, outcome)], timeout=RELEASE_SECONDS)
         if isinstance(held.outcome, Bury) and ended.done() and not ended.result():
             job_id, name = held.job.id.decode(errors="replace"), self._layout.name
             log.warning("the job %r of the queue %r is now a dead letter", job_id, name)
