@@ -432,7 +432,9 @@ def _not_http2(greeting: bytes) -> str:
     if greeting.startswith(b"HTTP/1.1 503"):
         return WAITING
     if greeting.startswith(b"HTTP/"):
-        return "the server speaks HTTP/1 here, not gRPC (try https:// or its gRPC port)"
+        return (
+            "the server speaks HTTP/1 here, not gRPC (try https://, its secret, or its gRPC port)"
+        )
     if len(greeting) > 3 and greeting[3] not in (Kind.SETTINGS, Kind.GOAWAY):
         return "the server does not speak gRPC (if it uses TLS, try https://)"
     return ""

@@ -104,6 +104,6 @@ def _describe_tls_error(error: ssl.SSLError | ConnectionError) -> str:
         return CLOSED
     if isinstance(error, ssl.SSLCertVerificationError):
         text = f"the server's certificate is not valid: {error.verify_message}"
-        hint = "pass the CA with --cacert, or the secret that it has"
+        hint = "pass the CA with --cacert, or its secret with --secret-file"
         return f"{text} ({hint})" if "issuer" in text or "self" in text else text
     return _ALERTS.get(error.reason or "", str(error.reason or error))

@@ -91,6 +91,8 @@ def list_jobs(name: str, namespace: str, state: JobState | None, limit: int, lon
     jobs = _client(namespace).queue(os.fsencode(name)).list(state)
     shown = [rows.JobRow.of(job) for job in islice(jobs, limit or None)]
     view.show_jobs(shown, is_long=long)
+    if not (shown or state):
+        click.echo("It has no jobs. `eskerctl queue list` shows the queues that do.", err=True)
     if next(jobs, None):
         click.echo("There are more jobs: raise --limit, or give a --state.", err=True)
 

@@ -210,7 +210,7 @@ def test_a_blocking_consumer(blocking, member):
 
 async def test_priorities_and_delays(kv):
     jobs, soon = kv.queue("q"), datetime.now(UTC) + timedelta(seconds=0.5)
-    await jobs.put("tomorrow", id="t", delay=86400)
+    await jobs.put("tomorrow", id="t", delay=timedelta(days=1))
     await jobs.put("soon", at=soon, priority=100)
     for priority in (-100, 0, 7):
         await jobs.put(str(priority), priority=priority)
@@ -427,3 +427,11 @@ async def test_producers_stop_while_the_backlog_can_be_worked_off(new_cluster, s
         async with kv.lock("m"):
             await kv.put("other", bytes(100_000))
         assert len(await drain(jobs)) == queued > 40
+
+
+async def test_a_lower_limit_gives_a_job_that_has_failed_one_more_attempt(kv):
+    jobs = kv.queue("q")
+    await jobs.put("")
+    await fail(jobs), await fail(jobs)
+    async with jobs.take(max_attempts=1, wait=0) as job:
+        assert (job.attempt, job.is_last_attempt) == (3, True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from esker.client import op
@@ -45,7 +45,7 @@ class NewJob(NamedTuple):
         job_id: str | None,
         *,
         priority: int,
-        delay: float,
+        delay: float | timedelta,
         at: datetime | None,
     ) -> NewJob:
         if not (job_id is None or (job_id and isinstance(job_id, str))):
@@ -79,9 +79,10 @@ class NewJob(NamedTuple):
         )
 
 
-def _due(delay: float, at: datetime | None) -> int:
+def _due(delay: float | timedelta, at: datetime | None) -> int:
     if at is None:
-        seconds = seams.clock.time() + delay
+        wait = delay.total_seconds() if isinstance(delay, timedelta) else delay
+        seconds = seams.clock.time() + wait
     elif delay:
         raise ValueError("give either `delay` or `at`, not both")
     elif not isinstance(at, datetime) or at.utcoffset() is None:

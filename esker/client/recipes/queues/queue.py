@@ -6,7 +6,7 @@ import asyncio
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cached_property, partial
 from inspect import isawaitable
 from typing import NamedTuple
@@ -158,7 +158,7 @@ class Queue:
         *,
         id: str | None = None,
         priority: int = 0,
-        delay: float = 0,
+        delay: float | timedelta = 0,
         at: datetime | None = None,
     ) -> bool:
         """Add a job of up to 1 MiB, exactly once, and return whether it was added.
@@ -168,7 +168,7 @@ class Queue:
             id: Its ID. Nothing is added if a job with this ID waits. If one runs, the new job waits
                 until that has ended. The default is unique.
             priority: From -100 to 100. Jobs with a higher one are taken first.
-            delay: The seconds after which it is due.
+            delay: The seconds, or the `timedelta`, after which it is due.
             at: The time at which it is due, instead.
 
         Raises:
@@ -198,7 +198,7 @@ class Queue:
         *,
         id: str | None = None,
         priority: int = 0,
-        delay: float = 0,
+        delay: float | timedelta = 0,
         at: datetime | None = None,
     ) -> Operation:
         """Return `put` as an operation, for a transaction, `Job.on_done` or `Tick.commit`.
@@ -338,7 +338,8 @@ class Queue:
             if held is None:
                 raise QueueEmpty(f"the queue {self._layout.name!r} has no job that is ready")
             record = held.record
-            if record.attempts >= terms.max_attempts or record.crashes >= CRASHES_MAX:
+            is_spent = record.attempts >= terms.max_attempts or record.crashes >= CRASHES_MAX
+            if is_spent and record.crashes:
                 # Its last attempt has crashed, so nobody has made it a dead letter.
                 await self._end(consumer, held, Bury(record))
                 continue
