@@ -40,6 +40,8 @@ def parse_secrets(given: str | Sequence[str]) -> tuple[str, ...]:
         problem = (
             "expected one secret, or a new and an old one, each on one line and without spaces"
         )
+    elif not all(any(map(str.isalnum, each)) for each in secrets):
+        problem = "a line without any letter or digit cannot be a secret"
     elif (shortest := min(map(len, secrets), default=0)) < LENGTH_MIN:
         which = "one of the two secrets" if len(secrets) == 2 else "the secret"
         problem = f"{which} has {shortest} characters, and needs at least {LENGTH_MIN}"

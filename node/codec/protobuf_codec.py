@@ -231,6 +231,7 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
         case TxnResponse():
             ops, response.responses = response.responses, []
             chunks = [header + write(response)]
+            response.responses = ops  # The log of calls reads what they have deleted.
             for op in ops:
                 inner = yield from _chunks(op, _header(b"", nested_revision(op), 0))
                 chunks += _op_tags(type(op), sum(map(len, inner))), *inner

@@ -3,7 +3,7 @@
 Otherwise each start gives them their full TTL, and a script that runs briefly would never see the
 lock of a killed run expire. A clean stop saves what is left of each lease. For a crash, the member
 keeps saving a time until which it may renew them. Only the next term uses the file, since any later
-one may follow renewals, so it is safe to lose, to keep or to copy.
+one may follow renewals. It needs no sync: after a power cut, the new uptime bounds the downtime.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from esker.node.activity.call_log import Abandoned
+from esker.node.activity.call_log import Abandoned, log
 from esker.node.activity.observer import Observer
 from esker.node.runtime.callbacks import Cancel, TimedDone
 from esker.node.runtime.memory import Account, Hold
@@ -184,7 +184,12 @@ class UnaryCall(TimedDone):
         calls = self._calls
         if calls is not None:
             now = calls.loop.time()
-            calls.observer.ended(self, result, sent_bytes, now)
+            try:
+                calls.observer.ended(self, result, sent_bytes, now)
+            except (
+                Exception
+            ):  # This runs while entries are applied, where it would stop the member.
+                log.exception("could not observe a call of %s", self.method)
             if self._seconds is not None:
                 self._seconds.observe(now - self.began)
             self._calls = self.request = None

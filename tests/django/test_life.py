@@ -57,11 +57,20 @@ def test_sigterm_lets_tasks_finish_and_gives_back_the_rest(project: Project) -> 
     project.script(f"reach(wait_for.get_result({slow!r}), 'SUCCESSFUL')")
 
 
+def test_sigterm_for_the_child_of_a_task_ends_only_that(project: Project) -> None:
+    project.worker()
+    project.script("""
+        assert reach(end_a_child.enqueue(), 'SUCCESSFUL').return_value == -15
+        reach(echo.enqueue(1), 'SUCCESSFUL')
+    """)
+
+
 def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone: Member) -> None:
     project.options = {"ENDPOINTS": [alone.client_url], "MAX_ATTEMPTS": 1}
     result_id = project.script("print(crash.enqueue().id)")
     assert project.worker("--ttl=2").wait(30) == -9
     project.script(f"assert reach(crash.get_result({result_id!r}), 'READY').attempts == 1")
+    assert project.worker("--ttl=2").wait(30) == -9  # Now that it has run alone, it is the cause.
     project.worker()
     project.script(f"assert reach(crash.get_result({result_id!r}), 'FAILED').errors")
 

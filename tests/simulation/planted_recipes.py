@@ -76,7 +76,7 @@ _QUEUE = (
     bug(
         "suspect-in-company",
         "a job whose worker has died does not wait for the running ones",
-        ("client.recipes.queues.solitude:Solitude.until_alone", "self._running or ", ""),
+        ("client.recipes.queues.solitude:Solitude.start", "self._running or ", ""),
     ),
     bug(
         "successor-refused",

@@ -59,6 +59,9 @@ def test_a_file_may_come_from_any_editor(tmp_path) -> None:
     path.write_text(f"# The secret of the cluster. Do not commit it.\n{NEW}")
     with pytest.raises(ValueError, match="without spaces"):
         read_secrets(path)
+    path.write_text(f"{'#' * 40}\n{NEW}")
+    with pytest.raises(ValueError, match="letter or digit"):
+        read_secrets(path)
     path.write_text(NEW, "utf-16")
     with pytest.raises(ValueError, match="not UTF-8"):
         read_secrets(path)

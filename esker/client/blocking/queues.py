@@ -55,7 +55,7 @@ class BlockingQueue(Twin[Queue]):
             finally:
                 threads.stop()
 
-        with delaying_sigterm(errand.cancel):
+        with delaying_sigterm(lambda: None):  # The inner `work` has a block that stops it.
             try:
                 errand.start(work)
                 errand.wait()

@@ -2,38 +2,80 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
-_stoppers: dict[Callable[[], object], None] = {}
-_received: list[int] = []
+from esker.client.runtime.forks import PerProcess
 
 
-def _on_signal(number: int, _frame: object) -> None:
-    _received.append(number)
-    for stop in list(_stoppers):
-        stop()
+class _Block(NamedTuple):
+    stop: Callable[[], object]
+    is_main: bool
+    left: threading.Event
+
+
+class _Termination:
+    """The blocks that a process is in."""
+
+    def __init__(self) -> None:
+        self.blocks: list[_Block] = []
+        self.handler: object = None
+        self.is_requested = False
+
+    def request(self) -> None:
+        self.is_requested = True
+        for block in list(self.blocks):
+            block.stop()
+
+    def end(self) -> None:
+        """Call this in the main thread, once that has left its last block."""
+        if self.is_requested:
+            for block in list(self.blocks):
+                block.left.wait()
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if self.is_requested:
+            signal.raise_signal(signal.SIGTERM)
+
+
+_termination = PerProcess(_Termination)
+
+
+def handle_here(number: int, call: Callable[[], object]) -> object:
+    """Handle a signal in this process, and return the handler. It still ends a forked child."""
+    pid = os.getpid()
+
+    def handler(*_: object) -> None:
+        if os.getpid() == pid:
+            call()
+        else:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    signal.signal(number, handler)
+    return handler
 
 
 @contextmanager
 def delaying_sigterm(stop: Callable[[], object]) -> Iterator[None]:
     """SIGTERM calls `stop`, and ends the program once all such blocks have been left.
 
-    This does nothing if the program has a handler, or outside of the main thread.
+    This does nothing if the program has a handler, or while the main thread is in no such block.
     """
-    is_main = threading.current_thread() is threading.main_thread()
-    if not is_main or signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, _on_signal):
-        yield
-        return
-    _stoppers[stop] = None
-    signal.signal(signal.SIGTERM, _on_signal)
+    state, is_main = _termination.get(), threading.current_thread() is threading.main_thread()
+    state.blocks.append(block := _Block(stop, is_main, threading.Event()))
+    if is_main and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+        state.handler = handle_here(signal.SIGTERM, state.request)
     try:
+        if state.is_requested:
+            stop()
         yield
     finally:
-        del _stoppers[stop]
-        if not _stoppers and signal.getsignal(signal.SIGTERM) is _on_signal:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            if _received:
-                signal.raise_signal(signal.SIGTERM)
+        state.blocks.remove(block)
+        block.left.set()
+        is_last = is_main and not any(each.is_main for each in state.blocks)
+        if is_last and state.handler and signal.getsignal(signal.SIGTERM) is state.handler:
+            state.end()

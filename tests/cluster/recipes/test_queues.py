@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from contextlib import AsyncExitStack, suppress
+from contextvars import Context
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -101,10 +102,12 @@ async def test_a_job_that_keeps_failing_becomes_a_dead_letter(kv):
 async def test_a_lost_claim_interrupts_the_block_and_counts(kv, member):
     jobs = kv.queue("q")
     await jobs.put(bytes((1 << 20) - 8), id="x")
-    with pytest.raises(client.JobLost):
-        async with jobs.take(ttl=600):
-            await asyncio.to_thread(member.expire_leases)
-            await forever()
+    for attempt in (1, 2):  # The first loss may have been another job's fault.
+        with pytest.raises(client.JobLost):
+            async with jobs.take(ttl=600, max_attempts=1, wait=30) as job:
+                assert job.attempt == attempt
+                await asyncio.to_thread(member.expire_leases)
+                await forever()
     with pytest.raises(client.QueueEmpty):
         async with jobs.take(max_attempts=1, wait=0):
             pytest.fail("its attempts are used up")
@@ -258,6 +261,31 @@ async def test_a_put_during_a_run_follows_it(kv, other):
     await until_no_keys(kv)
 
 
+async def test_a_large_job_is_given_up_although_a_large_one_follows_it(kv):
+    jobs, first, second = kv.queue("q"), b"a" * 900_000, b"b" * 900_000
+    await jobs.put(first, id="x")
+    with pytest.raises(KeyError):
+        async with jobs.take(max_attempts=1):
+            await jobs.put(second, id="x")
+            raise KeyError
+    assert await states(jobs) == [("x", "ready"), ("x", "dead")]
+    assert (await drain(jobs), await drain(jobs.dead)) == ([second], [first])
+    await until_no_keys(kv)
+
+
+@pytest.mark.parametrize(("size", "concurrency"), [(20_000, 32), (300_000, 1)])
+async def test_jobs_whose_listings_are_long(kv, size, concurrency):
+    async def handle(job):
+        done.append(len(job.value))
+
+    jobs, done, number = kv.queue("q"), [], 4_000_000 // size
+    await asyncio.gather(*(jobs.put(bytes(size)) for _ in range(number)))
+    worker = asyncio.create_task(jobs.work(handle, concurrency=concurrency))
+    await eventually(lambda: done == [size] * number)
+    worker.cancel()
+    await asyncio.wait([worker])
+
+
 async def test_dead_letters_are_retried_or_removed(kv):
     jobs = kv.queue("q")
     for name in "abcd":
@@ -370,6 +398,25 @@ async def test_the_jobs_of_a_dead_worker_then_run_alone(kv, other, member):
     assert company == [(2, 1)] * 3 + [(1, 3), (1, 2), (1, 1)]
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_job_that_runs_alone_can_wait_for_another(kv, member, monkeypatch, is_nested):
+    async def inner():
+        async with jobs.take() as job:
+            return job.value
+
+    seconds = 600 if is_nested else 0.2
+    monkeypatch.setattr("esker.client.recipes.queues.solitude.SECONDS", seconds)
+    jobs = kv.queue("q")
+    await jobs.put("outer"), await jobs.put("inner")
+    with pytest.raises(client.JobLost):
+        async with jobs.take(ttl=600), jobs.take(ttl=600):
+            await asyncio.to_thread(member.expire_leases)
+            await forever()
+    async with asyncio.timeout(20), jobs.take() as job:
+        found = await (inner() if is_nested else asyncio.create_task(inner(), context=Context()))
+    assert {job.value, found} == {b"outer", b"inner"}
+
+
 async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member):
     async def handle(job):
         started.append(job)
@@ -413,6 +460,29 @@ def test_blocking_work_drains_on_sigterm(blocking, member):
     assert (blocking.get("done").value, left) == (b"0.5", [(b"600", "ready", 0)])
 
 
+def test_sigterm_drains_every_thread_and_ends_a_forked_child(blocking, member):
+    blocking.queue("q").put("")
+    code = f"""if True:
+        import esker, multiprocessing, os, signal, threading, time
+        kv = esker.connect_blocking({member.endpoint!r})
+        def handle(job):
+            while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+                time.sleep(0.01)
+            child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[100])
+            child.start()
+            while child.is_alive():
+                child.terminate()
+                child.join(0.1)
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(0.5)
+            job.on_done(esker.client.op.put("done", str(child.exitcode)))
+        threading.Thread(target=kv.queue("q").work, args=[handle]).start()
+        kv.queue("idle").work(handle)
+    """
+    assert subprocess.call([sys.executable, "-c", code], timeout=30) == -signal.SIGTERM
+    assert blocking.get("done").value == b"-15"
+
+
 async def test_producers_stop_while_the_backlog_can_be_worked_off(new_cluster, server):
     member = (cluster := new_cluster(1))[0]
     member.flags["quota-backend-bytes"] = str(8 << 20)
@@ -420,6 +490,9 @@ async def test_producers_stop_while_the_backlog_can_be_worked_off(new_cluster, s
     await asyncio.to_thread(cluster.start)
     async with client.connect(member.endpoint) as kv:
         jobs = kv.queue("q")
+        async with client.connect(member.endpoint) as other:
+            await asyncio.gather(*(other.queue("small").put("") for _ in range(200)))
+        await kv.queue("small").put(bytes(100_000))
         with pytest.raises(client.QueueFull):
             for _ in range(1000):
                 await jobs.put(os.urandom(50_000))

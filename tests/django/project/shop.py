@@ -1,5 +1,6 @@
 """The project's tasks, and what the tests' scripts import."""
 
+import multiprocessing
 import os
 import signal
 import sys
@@ -57,6 +58,16 @@ def wait_for(name):
 @task
 def crash():
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+@task
+def end_a_child():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[100])
+    child.start()
+    while child.is_alive():
+        child.terminate()
+        child.join(0.1)
+    return child.exitcode
 
 
 @task

@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from esker.client.recipes.queues.queue import CRASHES_MAX
 from esker.client.recipes.queues.runs import WORKER_LOST
 from tests.simulation.recipes.evidence import RECORD_SECONDS, Evidence
 from tests.simulation.recipes.job_timeline import Stay, Timeline
@@ -215,15 +216,15 @@ class Judge:
             in_time = self.evidence.seen_before(delivery.end + PROMPT_SECONDS) if delivery else 0
             return "was given back late" if is_timed and stay.end > in_time else ""
         self.counts["jobs: dead"] += after.state == "dead"
-        if old.attempts >= ATTEMPTS:  # Its last attempt has lost its worker.
+        if old.crashes > 1 and (old.attempts >= ATTEMPTS or old.crashes >= CRASHES_MAX):
             is_right = (new.attempts_made, new.error) == (old.attempts, old.error)
             return "" if is_right else "is no dead letter with its last error"
         if delivery is None or delivery.outcome in ("done", "canceled"):
             return "was charged an attempt that has not failed"
         if not new.error.endswith(delivery.outcome):
             return "has not kept its error"
-        if attempts == ATTEMPTS:
-            is_right = (after.state, new.attempts_made) == ("dead", ATTEMPTS)
+        if attempts >= ATTEMPTS:
+            is_right = (after.state, new.attempts_made) == ("dead", attempts)
             return "" if is_right else "is no dead letter after its last attempt"
         if (after.state, new.attempts, new.crashes) != ("later", attempts, 0):
             return "was not charged one attempt for its failure"

@@ -29,9 +29,9 @@ from esker.client.keys import Claim, KeyClient
 from esker.client.op import Operation, TxnResult
 from esker.client.recipes.queues.backlog import Backlog
 from esker.client.recipes.queues.endings import Batch, Endings, Held
-from esker.client.recipes.queues.layout import Layout, keys_of
+from esker.client.recipes.queues.layout import Layout, Record, keys_of
 from esker.client.recipes.queues.line import Line
-from esker.client.recipes.queues.runs import Done, Outcome, Requeue, Run
+from esker.client.recipes.queues.runs import Bury, Done, Outcome, Requeue, Run, burying
 from esker.client.recipes.queues.solitude import Solitude
 from esker.client.runtime import seams
 from esker.client.runtime.backoff import PAUSE_SECONDS_MAX
@@ -163,9 +163,7 @@ class Consumer:
         try:
             async with self._kv.claim(key, holder, ttl=self._ttl, lost=JobLost) as claim:
                 await self._serve_and_stop(claim, owner)
-        except JobLost:
-            pass
-        except (Unavailable, OutcomeUnknown):
+        except (JobLost, Unavailable, OutcomeUnknown):
             await asyncio.sleep(PAUSE_SECONDS_MAX)
 
     async def _serve_and_stop(self, claim: Claim, owner: bytes) -> None:
@@ -366,10 +364,14 @@ class Consumer:
             claim.check()
             if not batch.jobs:
                 return error
+            held = batch.jobs[0]
             if others or len(batch.jobs) > 1:
                 self._endings.split(batch)
-            elif isinstance(batch.jobs[0].outcome, Done):
-                batch.jobs[0].finish(error)  # Its taker ends it again, as a failure.
+            elif isinstance(held.outcome, Done):
+                held.finish(error)  # Its taker ends it again, as a failure.
+            elif isinstance(held.outcome, Bury) and held.successor and not held.outcome.is_written:
+                await self._write_letter(claim, held, held.outcome.record)
+                self._endings.split(batch)
             else:
                 raise claim.lose(f"a job could not be given back: {error}") from error
             return None
@@ -379,6 +381,14 @@ class Consumer:
         if not self._endings.learn_successors(batch, result):
             raise claim.lose("the keys of its jobs were changed")
         return None
+
+    async def _write_letter(self, claim: Claim, held: Held, record: Record) -> None:
+        """One request may be too small for both a dead letter and its successor."""
+        try:
+            await self._patient.txn(then=[burying(self._layout, held.job, record)], idempotent=True)
+        except Rejected as error:
+            raise claim.lose(f"a job could not be given back: {error}") from error
+        held.outcome = Bury(record, is_written=True)
 
     def _note_ended(self, batch: Batch) -> None:
         for run in {held.run: None for held in batch.jobs}:

@@ -137,7 +137,8 @@ class Endings:
         if isinstance(outcome, Done):
             operations = outcome.operations
         elif isinstance(outcome, Bury):
-            operations = [runs.burying(layout, held.job, outcome.record)]
+            letter = runs.burying(layout, held.job, outcome.record)
+            operations = [] if outcome.is_written else [letter]
         else:
             return runs.requeuing(layout, held.job, outcome)
         if held.record.is_named:

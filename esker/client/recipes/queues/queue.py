@@ -278,7 +278,8 @@ class Queue:
 
         Args:
             ttl: Seconds until the job is released if this process dies or is cut off. That counts
-                as an attempt, and the next one runs with no other job of its client.
+                as an attempt, and the next one runs with no other job of its client. The first
+                such loss never makes it a dead letter.
             max_attempts: After this many failed attempts, the job moves to `dead`.
             retry_after: Seconds until the attempt after an exception. The default doubles from a
                 second to two hours.
@@ -339,13 +340,14 @@ class Queue:
                 raise QueueEmpty(f"the queue {self._layout.name!r} has no job that is ready")
             record = held.record
             is_spent = record.attempts >= terms.max_attempts or record.crashes >= CRASHES_MAX
-            if is_spent and record.crashes:
-                # Its last attempt has crashed, so nobody has made it a dead letter.
+            if is_spent and record.crashes > 1:
+                # It has crashed while it ran alone, so nobody has made it a dead letter.
                 await self._end(consumer, held, Bury(record))
                 continue
             try:
                 if record.crashes and not held.error:
-                    await self._shared.consumers.get().solitude.until_alone(held)
+                    solitude = self._shared.consumers.get().solitude
+                    await solitude.start(held, is_nested=is_nested)
             except asyncio.CancelledError:
                 await self._end(consumer, held, Requeue(record))
                 raise

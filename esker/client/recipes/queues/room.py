@@ -13,9 +13,10 @@ from math import inf
 from esker.client import probes
 from esker.client.errors import Error, PermissionDenied, QueueFull, Unimplemented
 from esker.client.keys import KeyClient
-from esker.client.recipes.queues.layout import Layout, count_of
+from esker.client.recipes.queues.layout import Layout, end_of
 from esker.client.runtime import seams
 from esker.protocol import rpcs, status
+from esker.protocol.messages import RangeRequest, RangeResponse
 
 _FULL_SHARE = 0.85
 _ROW_BYTES = 150
@@ -61,10 +62,15 @@ class Room:
             return room
         layout = self._layout
         prefixes = layout.ready, layout.later, layout.dead.ready
-        counts = await kv.txn(then=[count_of(prefix) for prefix in prefixes])
-        jobs = sum(getattr(each, "count", 0) for each in counts.responses)
-        # The queue's jobs are taken to be like ours, and to be no more than all the data.
-        own = min(jobs * self._bytes / self._jobs, used + min(_UNCOMMITTED_BYTES, quota / 2))
+        heads = await kv.txn(then=[RangeRequest(each, end_of(each), 1) for each in prefixes])
+        found = [each for each in heads.responses if isinstance(each, RangeResponse)]
+        jobs, usual = sum(each.count for each in found), self._bytes / self._jobs
+        # The queue's jobs are taken to be like ours. Where that would be more than is in use, which
+        # lags, those of other producers must be as large in a sample too.
+        sample = max((len(pair.value) for each in found for pair in each.kvs), default=0)
+        ours = min(jobs, self._jobs - 1)
+        likely = ours * usual + (jobs - ours) * min(usual, sample + _ROW_BYTES)
+        own = min(jobs * usual, max(used, likely), used + min(_UNCOMMITTED_BYTES, quota / 2))
         return (_FULL_SHARE * quota - max(used, own) - own) / 2
 
     async def _sizes(self, kv: KeyClient) -> tuple[int, int]:

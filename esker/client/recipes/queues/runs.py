@@ -43,7 +43,10 @@ class Requeue(NamedTuple):
 
 
 class Bury(NamedTuple):
+    """With `is_written`, the dead letter has had a transaction of its own."""
+
     record: Record
+    is_written: bool = False
 
 
 Outcome = Done | Requeue | Bury

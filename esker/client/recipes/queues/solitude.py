@@ -10,8 +10,10 @@ from contextlib import suppress
 
 from esker.client.recipes.queues.endings import Held
 
-DRAIN_SECONDS = 30.0
-"""A suspect waits at most this long for the running jobs, since no other can start meanwhile."""
+SECONDS = 30.0
+"""A suspect waits at most this long for the running jobs. It then keeps others from starting for as
+long, since it may take hours or wait for one of them. Each further crash makes that 4 times longer.
+"""
 
 
 class Solitude:
@@ -24,6 +26,7 @@ class Solitude:
         self.observers: dict[asyncio.Event, None] = {}
         self._running: set[Held] = set()
         self._suspects: list[Held] = []
+        self._limits: dict[Held, asyncio.TimerHandle] = {}
         self._changed = asyncio.Event()
 
     def admits(self, is_nested: bool) -> bool:
@@ -37,18 +40,27 @@ class Solitude:
             self._running.add(held)
         return held
 
-    async def until_alone(self, suspect: Held) -> None:
-        """This also returns if its claim is lost."""
+    async def start(self, suspect: Held, *, is_nested: bool) -> None:
+        """Return once it is alone, or has lost its claim."""
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(DRAIN_SECONDS) as suspect.scope:
-                    while self._running or self._suspects[0] is not suspect:
+                async with asyncio.timeout(SECONDS) as suspect.scope:
+                    while not is_nested and (self._running or self._suspects[0] is not suspect):
                         await self._changed.wait()
         finally:
             suspect.scope = None
+        seconds = SECONDS * 4 ** (suspect.record.crashes - 1)
+        loop = asyncio.get_running_loop()
+        self._limits[suspect] = loop.call_later(seconds, self._admit_others, suspect)
+
+    def _admit_others(self, suspect: Held) -> None:
+        self.leave(suspect)
+        self._running.add(suspect)
 
     def leave(self, held: Held) -> None:
         self._running.discard(held)
+        if limit := self._limits.pop(held, None):
+            limit.cancel()
         if self._suspects:
             if held in self._suspects:
                 self._suspects.remove(held)

@@ -7,13 +7,15 @@ import logging
 import signal
 from argparse import ArgumentParser
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
+from functools import partial
 from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
 from esker.client import Client, Error
+from esker.client.runtime.termination import handle_here
 from esker.django import cluster, framework
 from esker.django.backend import TaskBackend
 from esker.django.records import Record
@@ -58,12 +60,15 @@ class Command(BaseCommand):
     async def _work(
         self, backend: TaskBackend, kv: Client, queues: Sequence[str], options: dict[str, Any]
     ) -> None:
-        async with kv:
+        async with kv, AsyncExitStack() as stack:
             worker = Worker(backend, kv, self._report)
             terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
             running = asyncio.create_task(worker.run(queues, **terms))
+            # With the loop's own handlers, a signal to a forked child would stop the worker.
+            stop = partial(asyncio.get_running_loop().call_soon_threadsafe, running.cancel)
             for number in (signal.SIGINT, signal.SIGTERM):
-                asyncio.get_running_loop().add_signal_handler(number, running.cancel)
+                stack.callback(signal.signal, number, signal.getsignal(number))
+                handle_here(number, stop)
             schedules = ", ".join(backend.config.schedules) or "none"
             self._say(f"Worker {worker.id}. Queues: {', '.join(queues)}. Schedules: {schedules}.")
             with suppress(asyncio.CancelledError):
