@@ -116,12 +116,15 @@ async def long_queue(rig: Rig, length: int, delay: float = 0) -> None:
 @row("jobs: among {} idle workers", 30, rival="")
 @in_asyncio
 async def idle_workers(rig: Rig, workers: int) -> None:
-    """Each has its own client. A job takes 0.1 s, and there are two in a second."""
+    """Each has its own client. A job takes 0.1 s, and there are two in a second. The renewals of
+    their leases are not counted, since they do not depend on the jobs.
+    """
     member = (await asyncio.to_thread(rig.cluster, size=1))[0]
 
     async def calls() -> float:
         page = await asyncio.to_thread(read_page, kv.settings, member.endpoint, "/metrics")
-        return sum(map(float, re.findall(rb"(?m)^grpc_server_started_total\S* (\S+)", page)))
+        pattern = rb"(?m)^grpc_server_started_total(?!\S*LeaseKeepAlive)\S* (\S+)"
+        return sum(map(float, re.findall(pattern, page)))
 
     async with AsyncExitStack() as stack:
         for _ in range(workers):
