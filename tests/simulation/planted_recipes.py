@@ -76,7 +76,7 @@ _QUEUE = (
     bug(
         "suspect-in-company",
         "a job whose worker has died does not wait for the running ones",
-        ("client.recipes.queues.solitude:Solitude.start", "self._running or ", ""),
+        ("client.recipes.queues.solitude:Solitude.start", "and self._running", "and False"),
     ),
     bug(
         "successor-refused",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import threading
@@ -42,21 +43,48 @@ class _Termination:
 
 
 _termination = PerProcess(_Termination)
+_handlers: dict[int, object] = {}
+_forking = threading.local()
 
 
 def handle_here(number: int, call: Callable[[], object]) -> object:
-    """Handle a signal in this process, and return the handler. It still ends a forked child."""
-    pid = os.getpid()
+    """Handle a signal in this process, and return the handler. A forked child gets the default."""
 
     def handler(*_: object) -> None:
-        if os.getpid() == pid:
-            call()
-        else:
-            signal.signal(number, signal.SIG_DFL)
-            signal.raise_signal(number)
+        call()
 
+    _handlers[number] = handler
     signal.signal(number, handler)
     return handler
+
+
+def _before_fork() -> None:
+    """Python would drop a signal that reaches the child before its handler has been reset."""
+    ours = {number for number, each in _handlers.items() if signal.getsignal(number) is each}
+    _forking.ours, _forking.mask = ours, signal.pthread_sigmask(signal.SIG_BLOCK, ours)
+
+
+def _after_fork() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+
+def _in_child() -> None:
+    for number in _forking.ours:
+        signal.signal(number, signal.SIG_DFL)
+    _after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
+
+
+async def until_threads_have_stopped() -> None:
+    """Call this before a block ends on a loop, which would otherwise freeze while they stop."""
+    state = _termination.get()
+    if state.is_requested and threading.current_thread() is threading.main_thread():
+        for block in list(state.blocks):
+            if not block.is_main:
+                await asyncio.to_thread(block.left.wait)
 
 
 @contextmanager

@@ -188,6 +188,14 @@ async def test_a_quota_on_the_payloads_stops_only_the_producers(kv, member, serv
         while True:
             await jobs.put(bytes(1000))
     assert len(await drain(jobs)) == 9
+    await asyncio.gather(*(jobs.put(bytes(1000), delay=0.01) for _ in range(12)))
+    for _ in range(12):
+        async with jobs.take(wait=30):
+            pass
+    await asyncio.to_thread(ok, "quota", "set", "q/dead/", "1KB", at=member.endpoint)
+    await jobs.put(bytes(2000), id="x")
+    await fail(jobs, max_attempts=1)
+    assert await states(jobs) == [("x", "delayed")]
 
 
 def test_a_blocking_consumer(blocking, member):
@@ -261,16 +269,57 @@ async def test_a_put_during_a_run_follows_it(kv, other):
     await until_no_keys(kv)
 
 
-async def test_a_large_job_is_given_up_although_a_large_one_follows_it(kv):
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_large_job_ends_although_a_large_one_follows_it(kv, fails):
     jobs, first, second = kv.queue("q"), b"a" * 900_000, b"b" * 900_000
     await jobs.put(first, id="x")
-    with pytest.raises(KeyError):
-        async with jobs.take(max_attempts=1):
+    with suppress(KeyError):
+        async with jobs.take(max_attempts=1) as job:
             await jobs.put(second, id="x")
-            raise KeyError
-    assert await states(jobs) == [("x", "ready"), ("x", "dead")]
-    assert (await drain(jobs), await drain(jobs.dead)) == ([second], [first])
+            job.on_done(op.put("result", first))
+            if fails:
+                raise KeyError
+    assert await kv.count("result", prefix=True) != fails
+    assert (await drain(jobs), await drain(jobs.dead)) == ([second], [first] * fails)
     await until_no_keys(kv)
+
+
+async def test_the_loss_of_an_outer_lock_costs_no_attempt(kv):
+    async def handle(_job):
+        await kv.delete("m/", prefix=True)
+
+    jobs = kv.queue("q")
+    await jobs.put("")
+    with pytest.raises(client.LockLost):
+        async with kv.lock("m"):
+            await jobs.work(handle, max_attempts=1)
+    async with jobs.take(wait=30) as job:
+        assert job.attempt == 1
+
+
+async def test_a_job_that_waits_to_run_alone_is_not_blamed(kv, other, member):
+    async def take_and_hang(jobs):
+        with pytest.raises(client.JobLost):
+            async with jobs.take(ttl=600):
+                started.set()
+                await forever()
+
+    jobs, started = kv.queue("q"), asyncio.Event()
+    await jobs.put(""), await kv.queue("poison").put("")
+    for name in ("q", "poison"):
+        hanging = asyncio.create_task(take_and_hang(other.queue(name)))
+        await started.wait()
+        started.clear()
+        if name == "poison":
+            waiting = asyncio.create_task(take_and_hang(other.queue("q")))
+            while [each.worker async for each in jobs.list("running")] in ([], [""]):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        await asyncio.to_thread(member.expire_leases)
+        await hanging
+    await started.wait()
+    assert [each.attempts async for each in jobs.list()] == [1]
+    waiting.cancel()
+    await asyncio.wait([waiting])
 
 
 @pytest.mark.parametrize(("size", "concurrency"), [(20_000, 32), (300_000, 1)])
@@ -470,9 +519,8 @@ def test_sigterm_drains_every_thread_and_ends_a_forked_child(blocking, member):
                 time.sleep(0.01)
             child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[100])
             child.start()
-            while child.is_alive():
-                child.terminate()
-                child.join(0.1)
+            child.terminate()
+            child.join()
             os.kill(os.getpid(), signal.SIGTERM)
             time.sleep(0.5)
             job.on_done(esker.client.op.put("done", str(child.exitcode)))
@@ -493,13 +541,15 @@ async def test_producers_stop_while_the_backlog_can_be_worked_off(new_cluster, s
         async with client.connect(member.endpoint) as other:
             await asyncio.gather(*(other.queue("small").put("") for _ in range(200)))
         await kv.queue("small").put(bytes(100_000))
+        await asyncio.gather(*(jobs.put("") for _ in range(300)))
+        await drain(jobs)
         with pytest.raises(client.QueueFull):
             for _ in range(1000):
                 await jobs.put(os.urandom(50_000))
         queued = await jobs.count()
         async with kv.lock("m"):
             await kv.put("other", bytes(100_000))
-        assert len(await drain(jobs)) == queued > 40
+        assert 75 > len(await drain(jobs)) == queued > 40
 
 
 async def test_a_lower_limit_gives_a_job_that_has_failed_one_more_attempt(kv):

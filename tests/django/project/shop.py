@@ -64,9 +64,8 @@ def crash():
 def end_a_child():
     child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[100])
     child.start()
-    while child.is_alive():
-        child.terminate()
-        child.join(0.1)
+    child.terminate()
+    child.join()
     return child.exitcode
 
 

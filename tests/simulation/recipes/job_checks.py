@@ -209,6 +209,7 @@ class Judge:
                 return "lost its worker without a fault"
             expected = replace(old, attempts=attempts, crashes=old.crashes + 1, error=WORKER_LOST)
             is_right = (after.state, after.due, new) == ("later", 0, expected)
+            is_right |= is_given_back and bool(old.crashes) and delivery is None
             return "" if is_right else "was not charged one attempt for its dead worker"
         if is_given_back:
             self.counts[f"jobs: given back {'in a shutdown' if delivery else 'unstarted'}"] += 1

@@ -49,6 +49,7 @@ class Backlog:
     - `_spread`: among how many batches the next is drawn, so that competing consumers collide less.
     - `_job_bytes`: the average size in the last page, which limits the next.
     - `_window_end`, `_listed_until`: where the next listing ends, and where the last one did.
+    - `_moves`: how many jobs the next transaction may make ready.
     - `_due`: the Unix time at which the next delayed job is due.
     - `_orphans_at`, `_old_at`: when to look for those, on the monotonic clock, if there may be any.
     """
@@ -56,7 +57,7 @@ class Backlog:
     def __init__(self, kv: KeyClient, layout: Layout) -> None:
         self.jobs: dict[bytes, Stored] = {}
         self.revision, self.is_whole = 0, False
-        self._listed_until = b""
+        self._listed_until, self._moves = b"", _MOVES_MAX
         self._kv, self._layout = kv, layout
         self._spread, self._job_bytes = 1.0, _PAGE_BYTES // _PAGE_JOBS_MIN
         self._ready_end = self._window_end = end_of(layout.ready)
@@ -171,6 +172,7 @@ class Backlog:
             if self._old_at <= until:
                 await self._move_old()
         except NoSpace:
+            self._moves = 1  # A quota on the ready jobs may be smaller than a batch.
             self._due = seams.clock.time() + _RETRY_SECONDS
             self._surveyed_at = self._next_orphan_check = self._next_old_check = (
                 now + _RETRY_SECONDS
@@ -213,7 +215,7 @@ class Backlog:
         self, pairs: Sequence[KeyValue], jobs: list[Stored], old_places: Sequence[bytes] = ()
     ) -> None:
         """Replace the first of these pairs with ready jobs, unless another consumer is faster."""
-        layout, jobs = self._layout, runs.fitting(jobs, _MOVES_MAX)
+        layout, jobs = self._layout, runs.fitting(jobs, self._moves)
         pairs, old_places = pairs[: len(jobs)], old_places[: len(jobs)]
         if jobs:
             await self._kv.txn(
@@ -228,6 +230,7 @@ class Backlog:
                 ],
                 idempotent=True,
             )
+            self._moves = min(2 * self._moves, _MOVES_MAX)
 
     async def _end_orphans(self) -> None:
         layout, self._orphans_at = self._layout, inf
@@ -250,9 +253,10 @@ class Backlog:
     async def requeue(self, key: bytes, *, is_crash: bool) -> None:
         """End a run, and let its unfinished jobs wait again."""
         layout = self._layout
-        settled_key = layout.settled + key[len(layout.run) :]
+        name = key[len(layout.run) :]
+        keys = key, layout.settled + name, runs.start_key(layout, name)
         while True:
-            found = await self._kv.txn(then=[op.get(key), op.get(settled_key)])
+            found = await self._kv.txn(then=[op.get(each) for each in keys])
             if not found.found(0):
                 return
             settled = next(iter(found.found(1)), None)
@@ -260,7 +264,7 @@ class Backlog:
             operations: list[Operation] = run.settling(run.unsettled(), ())
             for job in map(run.jobs.__getitem__, run.unsettled()):
                 record = job.record
-                if is_crash:
+                if is_crash and (found.found(2) or not record.crashes):
                     record = runs.after_failure(record, runs.WORKER_LOST, is_crash=True)
                 operations += runs.requeuing(layout, job, Requeue(record))
             self.note_due(0)

@@ -16,6 +16,7 @@ from itertools import count
 from math import inf
 from typing import NamedTuple
 
+from esker.client import op
 from esker.client.errors import (
     Error,
     JobLost,
@@ -29,9 +30,9 @@ from esker.client.keys import Claim, KeyClient
 from esker.client.op import Operation, TxnResult
 from esker.client.recipes.queues.backlog import Backlog
 from esker.client.recipes.queues.endings import Batch, Endings, Held
-from esker.client.recipes.queues.layout import Layout, Record, keys_of
+from esker.client.recipes.queues.layout import Layout, keys_of
 from esker.client.recipes.queues.line import Line
-from esker.client.recipes.queues.runs import Bury, Done, Outcome, Requeue, Run, burying
+from esker.client.recipes.queues.runs import Bury, Done, Outcome, Requeue, Run, start_key
 from esker.client.recipes.queues.solitude import Solitude
 from esker.client.runtime import seams
 from esker.client.runtime.backoff import PAUSE_SECONDS_MAX
@@ -44,6 +45,7 @@ _STREAK_MIN = 4
 """Jobs are claimed in advance only after this many takers have come back."""
 _LINGER_SECONDS = 0.5
 """How long a consumer without takers or jobs keeps its lease."""
+_BURIAL_RETRY_SECONDS = 600.0
 RELEASE_SECONDS = 5.0
 """How long a shutdown waits for its jobs to be given back."""
 
@@ -110,6 +112,14 @@ class Consumer:
                 self.end(held, Requeue(held.record))
             self._wake.set()
             raise
+
+    async def start_alone(self, held: Held, *, is_nested: bool) -> None:
+        """Wait until a job that has lost a worker may start. Only then does another loss count."""
+        await self._solitude.start(held, is_nested=is_nested)
+        held.run.has_stops = True
+        with suppress(Error):
+            marking = op.put(start_key(self._layout, held.run.name), b"")
+            await self._patient.fenced_by(held.claim).txn(then=[marking], idempotent=True)
 
     def end(
         self, held: Held, outcome: Outcome, fences: Sequence[Claim] = ()
@@ -369,8 +379,8 @@ class Consumer:
                 self._endings.split(batch)
             elif isinstance(held.outcome, Done):
                 held.finish(error)  # Its taker ends it again, as a failure.
-            elif isinstance(held.outcome, Bury) and held.successor and not held.outcome.is_written:
-                await self._write_letter(claim, held, held.outcome.record)
+            elif isinstance(held.outcome, Bury):  # The dead letters may be at a quota.
+                held.outcome = Requeue(held.outcome.record, _BURIAL_RETRY_SECONDS)
                 self._endings.split(batch)
             else:
                 raise claim.lose(f"a job could not be given back: {error}") from error
@@ -381,14 +391,6 @@ class Consumer:
         if not self._endings.learn_successors(batch, result):
             raise claim.lose("the keys of its jobs were changed")
         return None
-
-    async def _write_letter(self, claim: Claim, held: Held, record: Record) -> None:
-        """One request may be too small for both a dead letter and its successor."""
-        try:
-            await self._patient.txn(then=[burying(self._layout, held.job, record)], idempotent=True)
-        except Rejected as error:
-            raise claim.lose(f"a job could not be given back: {error}") from error
-        held.outcome = Bury(record, is_written=True)
 
     def _note_ended(self, batch: Batch) -> None:
         for run in {held.run: None for held in batch.jobs}:

@@ -137,12 +137,11 @@ class Endings:
         if isinstance(outcome, Done):
             operations = outcome.operations
         elif isinstance(outcome, Bury):
-            letter = runs.burying(layout, held.job, outcome.record)
-            operations = [] if outcome.is_written else [letter]
+            operations = [runs.burying(layout, held.job, outcome.record)]
         else:
             return runs.requeuing(layout, held.job, outcome)
         if held.record.is_named:
-            return runs.passing_on(layout, held.job.id, operations, held.successor)
+            return runs.passing_on(layout, held.job, operations, held.successor)
         return operations
 
     def _check_successor(self, batch: Batch, held: Held) -> None:

@@ -5,6 +5,7 @@
     mail/run:OWNER:N:SIZE      a batch of claimed jobs, which have moved into its value
     mail/settled:OWNER:N:SIZE  the positions of those that have ended, while others still run
     mail/stop:OWNER:N:SIZE:I   fences off the late writes of one that has failed
+    mail/stop:OWNER:N:SIZE:go  its last job has lost a worker before, and has now started
     mail/live:OWNER            a consumer's host and process, on its lease
     mail/idle:REVISION         its place in the line of idle consumers, on the same lease
     mail/id:ID                 exists while a job with an ID of the caller's choice waits or runs
@@ -48,6 +49,7 @@ class Record(msgspec.Struct, omit_defaults=True, gc=False):
     - `is_named`: it has an `id:` key.
     - `attempts`: those that have ended. A dead letter has them in `attempts_made`, and starts anew.
     - `crashes`: how many of the last attempts have ended with the loss of their worker.
+    - `has_ended`: nothing is left to do but to pass its ID on.
     """
 
     value: bytes
@@ -56,6 +58,7 @@ class Record(msgspec.Struct, omit_defaults=True, gc=False):
     crashes: int = 0
     error: str = ""
     attempts_made: int = 0
+    has_ended: bool = False
 
 
 _decode_record = msgspec.msgpack.Decoder(Record).decode

@@ -12,7 +12,7 @@ from inspect import isawaitable
 from typing import NamedTuple
 
 from esker.client import op
-from esker.client.errors import Error, QueueEmpty, RequestTooLarge, Unavailable
+from esker.client.errors import Error, LockLost, QueueEmpty, RequestTooLarge, Unavailable
 from esker.client.keys import KeyClient, Part
 from esker.client.op import Condition, Data, Operation
 from esker.client.recipes.batches import Batcher
@@ -29,7 +29,7 @@ from esker.client.recipes.queues.work import Crew
 from esker.client.runtime import seams
 from esker.client.runtime.background import BlockFailed
 from esker.client.runtime.forks import Home, PerLoop
-from esker.client.runtime.termination import delaying_sigterm
+from esker.client.runtime.termination import delaying_sigterm, until_threads_have_stopped
 from esker.client.settings import log
 from esker.protocol import status
 
@@ -261,6 +261,7 @@ class Queue:
             finally:
                 for consumer in list(self._shared.consumers.get().running.values()):
                     await consumer.give_back_stock()
+                await until_threads_have_stopped()
 
     def take(
         self,
@@ -310,8 +311,17 @@ class Queue:
             if error := await asyncio.shield(consumer.end(held, Done(on_done), self._kv.fences)):
                 raise error
         except BaseException as error:
-            await self._end(consumer, held, terms.after(held, error))
+            outcome = terms.after(held, error)
+            try:
+                self._check_fences()
+            except LockLost:  # That is not the job's fault.
+                outcome = Requeue(held.record)
+            await self._end(consumer, held, outcome)
             raise
+
+    def _check_fences(self) -> None:
+        for outer in self._kv.fences:
+            outer.check_if_known()
 
     async def _end(self, consumer: Consumer, held: Held, outcome: Outcome) -> None:
         ended = consumer.end(held, outcome)
@@ -327,11 +337,9 @@ class Queue:
         """Return a job that has attempts left, and may start now."""
         deadline = None if wait is None else seams.clock.monotonic() + wait
         while True:
-            fences = self._kv.fences
-            for outer in fences:
-                outer.check_if_known()
+            self._check_fences()
             consumer = self._consumer(terms.ttl)
-            is_nested = any(isinstance(each, Part) for each in fences)
+            is_nested = any(isinstance(each, Part) for each in self._kv.fences)
             if deadline is None:
                 held = await consumer.next(None, is_nested=is_nested)
             else:
@@ -339,6 +347,9 @@ class Queue:
             if held is None:
                 raise QueueEmpty(f"the queue {self._layout.name!r} has no job that is ready")
             record = held.record
+            if record.has_ended:
+                await self._end(consumer, held, Done([]))
+                continue
             is_spent = record.attempts >= terms.max_attempts or record.crashes >= CRASHES_MAX
             if is_spent and record.crashes > 1:
                 # It has crashed while it ran alone, so nobody has made it a dead letter.
@@ -346,8 +357,7 @@ class Queue:
                 continue
             try:
                 if record.crashes and not held.error:
-                    solitude = self._shared.consumers.get().solitude
-                    await solitude.start(held, is_nested=is_nested)
+                    await consumer.start_alone(held, is_nested=is_nested)
             except asyncio.CancelledError:
                 await self._end(consumer, held, Requeue(record))
                 raise

@@ -7,6 +7,7 @@ is full when the data, with the queue's share counted twice, reaches `_FULL_SHAR
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from contextlib import suppress
 from math import inf
 
@@ -22,6 +23,7 @@ _FULL_SHARE = 0.85
 _ROW_BYTES = 150
 """What a job takes in the database, besides its payload and its ID."""
 _CHECK_SECONDS = 10.0
+_PERIODS_MAX = 500
 _PRODUCERS = 64
 """A producer checks again once it has taken this fraction of the room, as others may do too."""
 _UNCOMMITTED_BYTES = 64 << 20
@@ -29,21 +31,23 @@ _UNCOMMITTED_BYTES = 64 << 20
 
 
 class Room:
-    """What one client may still put into one queue before it checks again."""
+    """What one client may still put into one queue before it checks again.
+
+    `_periods` has the jobs and bytes that it has put between those checks, the latest first.
+    """
 
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self._allowance, self._check_at = 0.0, -inf
-        self._jobs = self._bytes = 0
+        self._periods = deque([[0, 0]], _PERIODS_MAX)
         self._etcd_quota: int | None = None
 
     async def take(self, kv: KeyClient, jobs: int, size: int) -> None:
         """Raises QueueFull."""
         size += jobs * _ROW_BYTES
-        self._jobs, self._bytes = self._jobs + jobs, self._bytes + size
         if size > self._allowance or seams.clock.monotonic() >= self._check_at:
             self._allowance = 0
-            room = await self._measure(kv)
+            room = await self._measure(kv, size / jobs)
             if room < size:
                 raise QueueFull(
                     f"the queue {self._layout.name!r} is full, because the database is close to its"
@@ -52,9 +56,12 @@ class Room:
                 )
             self._allowance = room / _PRODUCERS
             self._check_at = seams.clock.monotonic() + _CHECK_SECONDS
+            self._periods.appendleft([0, 0])
         self._allowance -= size
+        self._periods[0][0] += jobs
+        self._periods[0][1] += size
 
-    async def _measure(self, kv: KeyClient) -> float:
+    async def _measure(self, kv: KeyClient, job_bytes: float) -> float:
         used, quota = await self._sizes(kv)
         if not quota:
             return inf
@@ -64,13 +71,16 @@ class Room:
         prefixes = layout.ready, layout.later, layout.dead.ready
         heads = await kv.txn(then=[RangeRequest(each, end_of(each), 1) for each in prefixes])
         found = [each for each in heads.responses if isinstance(each, RangeResponse)]
-        jobs, usual = sum(each.count for each in found), self._bytes / self._jobs
-        # The queue's jobs are taken to be like ours. Where that would be more than is in use, which
-        # lags, those of other producers must be as large in a sample too.
+        # The queue is taken to hold our latest jobs, and others like them. If that would be more
+        # than is in use, which lags, the others must be as large in a sample too.
+        others, ours, usual = sum(each.count for each in found), 0.0, job_bytes
+        for jobs, size in self._periods:
+            if waiting := min(others, jobs):
+                others, ours, usual = others - waiting, ours + size * waiting / jobs, size / jobs
         sample = max((len(pair.value) for each in found for pair in each.kvs), default=0)
-        ours = min(jobs, self._jobs - 1)
-        likely = ours * usual + (jobs - ours) * min(usual, sample + _ROW_BYTES)
-        own = min(jobs * usual, max(used, likely), used + min(_UNCOMMITTED_BYTES, quota / 2))
+        likely = ours + others * min(usual, sample + _ROW_BYTES)
+        at_most = used + min(_UNCOMMITTED_BYTES, quota / 2)
+        own = min(ours + others * usual, max(used, likely), at_most)
         return (_FULL_SHARE * quota - max(used, own) - own) / 2
 
     async def _sizes(self, kv: KeyClient) -> tuple[int, int]:

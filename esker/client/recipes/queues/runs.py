@@ -24,6 +24,7 @@ JOBS_MAX = 48
 """Ending all of a run's jobs takes up to two operations each, and a transaction may have 128."""
 BYTES_MAX = 256 << 10
 """Of payloads in one run, unless it has only one job."""
+_SUCCESSOR_BYTES_MAX = 64 << 10
 ERROR_CHARACTERS_MAX = 4000
 WORKER_LOST = "its worker has died, or was cut off from the cluster"
 
@@ -43,10 +44,7 @@ class Requeue(NamedTuple):
 
 
 class Bury(NamedTuple):
-    """With `is_written`, the dead letter has had a transaction of its own."""
-
     record: Record
-    is_written: bool = False
 
 
 Outcome = Done | Requeue | Bury
@@ -163,6 +161,10 @@ class Run:
         return operations
 
 
+def start_key(layout: Layout, name: bytes) -> bytes:
+    return b"%b%b:go" % (layout.stop, name)
+
+
 def owner_and_size(layout: Layout, key: bytes) -> tuple[bytes, int]:
     owner, _, size = key[len(layout.run) :].split(b":")
     return owner, int(size)
@@ -195,16 +197,19 @@ def burying(layout: Layout, job: Stored, record: Record) -> Operation:
 
 
 def passing_on(
-    layout: Layout, job_id: bytes, operations: Sequence[Operation], successor: KeyValue | None
+    layout: Layout, job: Stored, operations: Sequence[Operation], successor: KeyValue | None
 ) -> list[Operation]:
     """Return `operations`, and those that hand the ID of a job that has ended to its successor.
 
-    That may be among the operations, as a `put_op` that would still see this job running.
+    That may be among the operations, as a `put_op` that would still see this job running. A large
+    successor may not fit into one request with them. An empty job then stays behind to move it.
     """
-    marker = layout.marker + job_id
+    marker = layout.marker + job.id
     is_free = [op.missing(marker)]
     own = [each for each in operations if isinstance(each, TxnRequest) and each.compare == is_free]
     rest = [each for each in operations if each not in own]
+    if rest and successor is not None and len(successor.value) > _SUCCESSOR_BYTES_MAX:
+        return [*rest, *requeuing(layout, job, Requeue(Record(b"", is_named=True, has_ended=True)))]
     if successor is not None:
         waiting = layout.put_later(*read_successor(successor.value))
         return [*rest, waiting, op.put(marker, WAITING), op.delete(successor.key)]

@@ -44,9 +44,12 @@ class Solitude:
         """Return once it is alone, or has lost its claim."""
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(SECONDS) as suspect.scope:
-                    while not is_nested and (self._running or self._suspects[0] is not suspect):
+                async with asyncio.timeout(None) as suspect.scope:
+                    while not is_nested and self._suspects[0] is not suspect:
                         await self._changed.wait()
+                    async with asyncio.timeout(SECONDS):
+                        while not is_nested and self._running:
+                            await self._changed.wait()
         finally:
             suspect.scope = None
         seconds = SECONDS * 4 ** (suspect.record.crashes - 1)
