@@ -183,7 +183,8 @@ import esker
 from esker.client import messages as m, rpcs
 
 for module in pkgutil.walk_packages(esker.__path__, "esker."):
-    importlib.import_module(module.name)
+    if not module.name.startswith("esker.django"):
+        importlib.import_module(module.name)
 
 url, cacert, cert, key = sys.argv[1:]
 options = dict(cacert=cacert, cert=cert, key=key, user="root", password="secret")
@@ -214,7 +215,7 @@ def use_client(*python: str | Path, cwd: Path) -> None:
 def test_the_client_works_alone(client_archives: Path, tmp_path: Path) -> None:
     (wheel,) = client_archives.glob("*-py3-none-any.whl")
     python = new_environment(tmp_path, wheel)
-    assert len(run(*PIP, "--python", python, "freeze", cwd=tmp_path).splitlines()) == 5
+    assert len(run(*PIP, "--python", python, "freeze", cwd=tmp_path).splitlines()) == 6
     use_client(python, cwd=tmp_path)
     mypy = sys.executable, "-m", "mypy", "--python-executable", python, "--command"
     program = "import esker; reveal_type(esker.connect_blocking().get('color'))"
