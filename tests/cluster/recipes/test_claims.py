@@ -133,7 +133,9 @@ def test_an_outage_ends_the_blocking_calls_that_wait_for_as_long_as_the_claim(bl
         member.kill()
         calls = lock.claim.release, tick.commit, lambda: next(lock.ticks("b", every=1))
         errors = [each.exception(30) for each in [pool.submit(call) for call in calls]]
-    assert all(isinstance(each, client.LockLost | client.Unavailable) for each in errors)
+    # A write may go out before the client has noticed that its connection is gone.
+    ends = client.LockLost | client.Unavailable | client.OutcomeUnknown
+    assert all(isinstance(each, ends) for each in errors), errors
 
 
 async def test_a_claim_without_a_fence_is_lost_with_its_key(kv, other):
