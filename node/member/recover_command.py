@@ -10,8 +10,8 @@ import asyncio
 import os
 import re
 import secrets
+import select
 import shutil
-import signal
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -137,7 +137,7 @@ async def _recover(config: NodeConfig, options: argparse.Namespace) -> None:
     origin, outcome = secrets.randbelow((1 << 63) - 1) + 1, "Nothing has changed"
     try:
         await _prepare(config, plan, options, origin)
-        if not options.yes and not _confirm():
+        if not options.yes and not await _confirm():
             raise RecoveryError("nothing has changed. To go ahead, answer yes, or add --yes")
         outcome = plan.after_interruption
         done = await recovery.carry_out(plan, origin)
@@ -230,14 +230,12 @@ def _fate(plan: Plan, party: Party) -> str:
     )
 
 
-def _confirm() -> bool:
+async def _confirm() -> bool:
+    """Ctrl-C only cancels the task, so a blocking read would go on waiting."""
     print("Go ahead? [yes/no] ", end="", flush=True)
-    # asyncio's handler would only cancel the task, which leaves this read waiting.
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        return sys.stdin.readline().strip().lower() in ("y", "yes")
-    finally:
-        signal.signal(signal.SIGINT, handler)
+    while not select.select([sys.stdin], [], [], 0)[0]:  # noqa: ASYNC110 - it may be a file.
+        await asyncio.sleep(0.05)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 @asynccontextmanager

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from tests.django.conftest import Project
+from tests.docs.pages import ROOT, steps
 
 
 def test_results(project: Project) -> None:
@@ -108,12 +112,17 @@ def test_signals_connections_and_a_dead_letter(project: Project) -> None:
     result_id = project.script("print(reach(flaky.enqueue(failures=1), 'FAILED').id)", SIGNALS="")
     project.wait_for_note("task_finished FAILED ConnectionError")
     assert {"task_enqueued READY None", "task_started RUNNING None"} < set(project.notes())
+    output = ""
+    for step in steps(ROOT / "docs/django.md", "tests/django/test_tasks.py"):
+        if step.kind == "run" and step.text.startswith("eskerctl"):
+            script = step.text.replace("eskerctl", f"{sys.executable} -m esker.ctl")
+            script = script.replace(" ID ", f" {result_id} ")
+            output += subprocess.check_output(["sh", "-ec", script], cwd=project.home, text=True)
+    assert "the mail server is down" in output and "retried 1" in output
     project.script(f"""
-        import esker
         assert reach(leave.enqueue(), "FAILED").errors[0].exception_class is SystemExit
         for _ in range(2):
             reach(query.enqueue(), "SUCCESSFUL")
-        assert esker.connect_blocking("./kv").queue("tasks/default.mail").retry({result_id!r})
         result = flaky.get_result({result_id!r})
         assert result.status != "FAILED" and reach(result, "SUCCESSFUL").attempts == 2
     """)

@@ -16,6 +16,7 @@ import pytest
 import esker
 from esker.client import LockBusy, Rejected, messages, op, rpcs
 from tests.cluster.harness import ROOT, free_port, wait_until
+from tests.docs.pages import steps
 from tests.package.test_serve import is_running
 
 SECRET, NEWER = "s" * 32, "n" * 32
@@ -171,6 +172,26 @@ def test_one_replica_grows_to_three(tmp_path) -> None:
         doctor = eskerctl(f"--endpoints={tmp_path / 'b'}", "doctor")
         assert "unreachable" in doctor.stdout and peers["a"] in doctor.stdout
         assert "no client port" in doctor.stdout, doctor.stdout
+
+
+def test_the_last_replica_is_recovered_as_the_manual_says(tmp_path) -> None:
+    peers = new_peers()
+    page = steps(ROOT / "docs/embedding.md", "tests/package/test_serve_life.py")
+    (line,) = (step.text for step in page if step.text.startswith("esker recover"))
+    line = line.replace("/var/lib/shop/kv", str(tmp_path / "a"))
+    arguments = line.replace("10.0.0.1:2380", peers["a"]).split()[1:]
+    with ExitStack() as stack:
+        first, *others = (
+            stack.enter_context(esker.serve(tmp_path / n, name=n, peers=peers, secret=SECRET))
+            for n in peers
+        )
+        kv = stack.enter_context(first.connect_blocking(retry_timeout=60))
+        kv.put("color", "red")
+        for member in others:
+            member.close()
+        command = [sys.executable, "-m", "esker.node", *arguments, "--yes"]
+        subprocess.run(command, env={**os.environ, "ESKER_SECRET": SECRET}, check=True, timeout=60)
+        assert (kv.get("color").value, voters(kv)) == (b"red", ["a"])
 
 
 def test_a_replica_with_data_of_its_own_is_refused_and_keeps_it(tmp_path) -> None:
