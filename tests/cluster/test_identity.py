@@ -238,6 +238,8 @@ def test_doctor_passes_on_the_advice_if_all_members_wait(new_cluster: NewCluster
     *started, missing = cluster = new_cluster()
     for member in started:
         member.start()
+    for member in started:  # Each opens its port in its own time.
+        doctor_finds("member-waiting", member)
     found = doctor_finds("member-waiting", *cluster, words="n3 does not respond")
     assert found["severity"] == "critical" and "other initial members" in found["what"]
     assert doctor_finds("member-down", *cluster)["members"] == [missing.client_url]
