@@ -231,7 +231,7 @@ def _fate(plan: Plan, party: Party) -> str:
 
 
 async def _confirm() -> bool:
-    """Ctrl-C only cancels the task, so a blocking read would go on waiting."""
+    """Ctrl-C only cancels the task, so a blocking read would keep waiting."""
     print("Go ahead? [yes/no] ", end="", flush=True)
     while not select.select([sys.stdin], [], [], 0)[0]:  # noqa: ASYNC110 - it may be a file.
         await asyncio.sleep(0.05)
