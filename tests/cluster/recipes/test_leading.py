@@ -37,7 +37,8 @@ async def test_a_loss_cancels_only_the_work(kv, other):
             await until_queued(kv, "e", 2)
             assert not second.is_leader
             await kv.delete((await kv.leader("e")).key)
-            await eventually(lambda: second.is_leader and not first.is_leader)
+            await eventually(lambda: len(log) == 3)
+            assert second.is_leader and not first.is_leader
         await eventually(lambda: first.is_leader)
     assert sorted(log[:3]) == ["a starts", "a stops", "b starts"]
     assert log[3:] == ["b stops", "a starts", "a stops"] and await kv.leader("e") is None
