@@ -16,6 +16,7 @@ import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -38,6 +39,7 @@ from esker.node.net.auto_tls import with_auto_tls
 from esker.node.net.peer_sockets import ResolvingSockets, peer_sockets
 from esker.node.net.tls import peer_dialer
 from esker.node.runtime import logs
+from esker.node.runtime.callbacks import wait_until_true
 from esker.raft.net.discovery import Discovery
 
 UNIT_FILE = "/etc/esker/esker.env"
@@ -233,8 +235,7 @@ def _fate(plan: Plan, party: Party) -> str:
 async def _confirm() -> bool:
     """Ctrl-C only cancels the task, so a blocking read would keep waiting."""
     print("Go ahead? [yes/no] ", end="", flush=True)
-    while not select.select([sys.stdin], [], [], 0)[0]:  # noqa: ASYNC110 - it may be a file.
-        await asyncio.sleep(0.05)
+    await wait_until_true(lambda: bool(select.select([sys.stdin], [], [], 0)[0]), inf)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
