@@ -175,7 +175,7 @@ class LmdbBackend(Overlay):
     def poll(self) -> None:
         """Run the timers: close an old batch, sync when idle, and cancel overdue views.
 
-        The member calls this about every 50 ms.
+        The member calls this at least every 100 ms.
         """
         self._readers.cancel_overdue()
         # If another process is killed while reading the database, LMDB keeps its pages pinned and

@@ -144,7 +144,7 @@ class Applier:
         *,
         auth: AuthStore,
         hit: Callable[[str], None],
-        hash_all_compactions: bool = False,
+        hash_compactions: bool = False,
     ) -> None:
         self.store = store
         self.lessor = lessor
@@ -169,7 +169,7 @@ class Applier:
         """The requests that may touch very many keys or users."""
         self._execute: dict[type[Any], Callable[[Any], Response]] = {
             PutRequest: self._put,
-            CompactionRequest: partial(self._compact, always_hash=hash_all_compactions),
+            CompactionRequest: partial(self._compact, hashed=hash_compactions),
             LeaseGrantRequest: self._grant,
             LeaseCheckpointRequest: self._checkpoint,
             AlarmRequest: self._alarm,
@@ -306,10 +306,7 @@ class Applier:
             needs_result=self._entry.needs_result,
         )
 
-    def _compact(self, request: CompactionRequest, *, always_hash: bool) -> CompactionResponse:
-        # Hashing reads every row. A client may compare hashes around its own compaction, but
-        # automatic ones can be frequent, and only the corruption check needs their hashes.
-        hashed = always_hash or identity_of(self._entry.data) != CLUSTER
+    def _compact(self, request: CompactionRequest, *, hashed: bool) -> CompactionResponse:
         job = self.store.compact(request.revision, hashed=hashed)
         for accepted in self.compaction_observers:
             accepted(job)
@@ -394,7 +391,7 @@ class Applier:
 
 
 def restored_applier(
-    store: Store, hit: Callable[[str], None], *, hash_all_compactions: bool = False
+    store: Store, hit: Callable[[str], None], *, hash_compactions: bool = False
 ) -> Applier:
     """Return an applier for a restored store, with the other tables loaded from its backend."""
     backend = store.backend
@@ -407,7 +404,7 @@ def restored_applier(
         Members(backend),
         auth=AuthStore(backend, lessor),
         hit=hit,
-        hash_all_compactions=hash_all_compactions,
+        hash_compactions=hash_compactions,
     )
     applier.restore(store)
     return applier

@@ -167,7 +167,7 @@ class NodeConfig:
         " 0: the default, -1: no quota",
     )
     backend_batch_interval: int = _store(
-        values.duration_ms, 100, "maximum time before changes are committed to the database"
+        values.duration_ms, 1000, "maximum time before changes are committed to the database"
     )
     backend_batch_limit: int = _store(
         _default_for_zero(10_000), 10_000, "number of changes that triggers an earlier commit"

@@ -12,8 +12,6 @@ A newer leader may have renewed a lease that this member considers expired. Ever
 or shortens a lease therefore carries its proposer's term, and has no effect in any other term.
 Such an entry names the lease by its ID, which a client may reuse, so the leader appends none behind
 a grant that does so.
-
-A beat is the check for expired leases, which runs 20 times a second.
 """
 
 from __future__ import annotations
@@ -42,9 +40,8 @@ from esker.protocol.messages import LeaseGrantRequest, LeaseRevokeRequest
 
 log = logging.getLogger("esker.leases")
 
-_BEAT_SECONDS = 0.05
-_REVOKES_MAX = 50
-"""Maximum revokes in flight. At 20 beats a second, this allows 1000 revokes a second."""
+_REVOKES_MAX = 100
+"""Maximum revokes in flight. At 10 sweeps a second, this allows 1000 revokes a second."""
 _CHECKPOINT_MS = 500
 _CHECKPOINTS_MAX = 500
 """Every 500 ms the leader proposes the checkpoints that are due, at most 500 per entry."""
@@ -235,11 +232,6 @@ class LeaseClock(Feature):
         """Whether the process has paused since its leadership was last confirmed."""
         return self._time.pauses != self._proved_pauses
 
-    async def run(self) -> None:
-        while True:
-            await asyncio.sleep(_BEAT_SECONDS)
-            self.beat()
-
     def metrics(self) -> Iterator[Metric]:
         for name, description, count in (
             ("lease_granted", "Granted leases.", self._lessor.granted_total),
@@ -253,7 +245,7 @@ class LeaseClock(Feature):
         ):
             yield CounterMetricFamily(f"etcd_debugging_{name}_total", description, count)
 
-    def beat(self) -> None:
+    def sweep(self) -> None:
         """Revoke expired leases, and propose any checkpoints that are due."""
         now = self._time.beat()
         if self.expiry.leading:
@@ -264,7 +256,7 @@ class LeaseClock(Feature):
 
     def _revoke_expired(self, now: int) -> None:
         """Confirm leadership, then revoke the expired leases. A failed revoke is retried after the
-        request timeout, or at the next beat if Raft has dropped it, as during a transfer.
+        request timeout, or at the next sweep if Raft has dropped it, as during a transfer.
         """
         retry_ms = int(self._consensus.request_timeout * 1000)
         found = self.expiry.expired(now, _REVOKES_MAX - self._revoking, retry_ms)

@@ -9,12 +9,11 @@ from esker.node.config.values import unix_path
 from esker.node.identity.advice import Advice
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import open_waiting_port
-from esker.node.runtime.feature import Feature
 from esker.node.runtime.lifeline import Lifeline, Progress
 from esker.node.server.server import HttpServer
 
 
-class Announcer(Feature):
+class Announcer:
     def __init__(self, lifeline: Lifeline) -> None:
         self._lifeline = lifeline
         self._parts: Parts | None = None
@@ -34,14 +33,16 @@ class Announcer(Feature):
 
     def follow(self, parts: Parts) -> None:
         self._parts = parts
-        parts.features.append(self)
+        parts.replica.applier.members.observe(self._update)
+        parts.replica.role_observers.append(lambda _leads, _term: self._update())
+        self._update()
 
     def serving(self) -> None:
         self._announce(
             self._observed(self._progress._replace(is_listening=True, is_serving=True, problem=""))
         )
 
-    def sweep(self) -> None:
+    def _update(self) -> None:
         self._announce(self._observed(self._progress))
 
     def _observed(self, progress: Progress) -> Progress:

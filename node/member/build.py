@@ -7,6 +7,7 @@ The order matters: certificates, disk, store and applier, network, Raft, service
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from functools import partial
 from typing import Any
@@ -65,6 +66,8 @@ from esker.raft.wal.thread import WalThread
 
 SMALL_LOG_BYTES = 12 << 20
 """The limit of the Raft log in the live compaction mode."""
+TICK_MS_MAX = 100
+"""Raft's clock also drives the sweeps, so it ticks this often even if heartbeats are rarer."""
 
 
 def _unhandled(
@@ -242,7 +245,7 @@ class Builder:
         for _ in store.restore():
             await asyncio.sleep(0)
         applier = restored_applier(
-            store, hit, hash_all_compactions=self._config.compact_hash_check_enabled
+            store, hit, hash_compactions=self._config.compact_hash_check_enabled
         )
         proposals = Proposals(opened.identity.member_id, first_id=self._first_id)
         return Replica(
@@ -275,7 +278,7 @@ class Builder:
             loop,
             # Stop the driver first: it must not acknowledge entries that are not on disk.
             failed=lambda error: driver.fail(error),  # noqa: PLW0108 - it is created below
-            observe=histograms.wal_fsync.observe,
+            observe=partial(histograms.wal_fsync.observe, None),
             observe_write=partial(histograms.wal_write.observe, None),
         )
         scheduler = Scheduler(loop.call_soon, loop.time)
@@ -319,18 +322,19 @@ class Builder:
 
     def _driver_config(self, identity: MemberIdentity, proposals: Proposals) -> DriverConfig:
         config, heartbeat = self._config, self._config.heartbeat_interval
+        ticks = math.ceil(heartbeat / TICK_MS_MAX)
         core = Config(
             id=identity.member_id,
             floor=Position.furthest(identity.floor, self.start.floor),
-            election_ticks=max(2, config.election_timeout // heartbeat),
-            heartbeat_ticks=1,
+            election_ticks=ticks * max(2, config.election_timeout // heartbeat),
+            heartbeat_ticks=ticks,
             jitter=self._seams.jitter,
             max_uncommitted_bytes=config.client_memory_bytes,
             first_entry=lambda: first_entry(proposals.next_id()),
         )
         return DriverConfig(
             core=core,
-            tick_seconds=heartbeat / 1e3,
+            tick_seconds=heartbeat / ticks / 1e3,
             snapshot_count=config.snapshot_count,
             catch_up_entries=config.snapshot_catchup_entries,
             log_bytes_max=SMALL_LOG_BYTES if config.stays_small else DriverConfig.log_bytes_max,

@@ -77,7 +77,7 @@ class ClientPort:
         return await self.http.start(urls, tls, metrics_only=metrics_only)
 
     def sweep(self) -> None:
-        """End streams that have long lacked a leader, and extend the history. Call every 50 ms."""
+        """End streams that have long lacked a leader, and extend the history."""
         self.calls.sweep()
         if self.history.is_due(now := self.calls.loop.time()):
             self.history.add(self.read(now))

@@ -7,13 +7,16 @@ stored in ring buffers. A restart clears the history.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import NamedTuple
 
+from prometheus_client import Metric
+
 from esker.node.activity.observer import LATENCY_BOUNDS, Observer
+from esker.node.member.metrics import wal_fsync
 from esker.node.replication.replica import Replica
-from esker.node.runtime.histograms import Histogram, Histograms
+from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.quantile import Buckets, quantile, since
 from esker.node.server.counters import ApiCounters
 from esker.protocol.status import OK
@@ -55,18 +58,18 @@ def read(
         },
         histograms={
             "request": dict(zip(LATENCY_BOUNDS, accumulate(observer.latencies), strict=True)),
-            "round_trip": _buckets(histograms.round_trips),
-            "fsync": _buckets(histograms.wal_fsync),
-            "commit": _buckets(histograms.backend_commit),
+            "round_trip": _buckets(histograms.round_trips.collect()),
+            "fsync": _buckets([wal_fsync(histograms)]),
+            "commit": _buckets(histograms.backend_commit.collect()),
         },
         sizes={"in_use": size.in_use, "file": size.size},
     )
 
 
-def _buckets(histogram: Histogram) -> Buckets:
+def _buckets(histogram: Iterable[Metric]) -> Buckets:
     """Add up a histogram's buckets over all its labels."""
     buckets: Counter[float] = Counter()
-    for metric in histogram.collect():
+    for metric in histogram:
         for sample in metric.samples:
             if "le" in sample.labels:
                 buckets[float(sample.labels["le"])] += int(sample.value)

@@ -286,6 +286,12 @@ def of_durations(histograms: Histograms, reader: Reader, replica: Replica) -> It
         histograms.wal_write,
         lambda _: {},
     )
+    yield wal_fsync(histograms)
+
+
+def wal_fsync(histograms: Histograms) -> Metric:
+    name, text = "etcd_disk_wal_fsync_duration_seconds", "Time to write and fsync one WAL batch."
+    return _histogram(name, text, histograms.wal_fsync, lambda _: {})
 
 
 def _histogram(

@@ -32,7 +32,6 @@ from esker.raft.wal.thread import WalThread
 
 log = logging.getLogger("esker.member")
 
-_SWEEP_SECONDS = 0.05
 _PUBLISH_WAIT_SECONDS = 5.0
 _CATCH_UP_SECONDS = 2.0
 _POLL_SECONDS = 0.25
@@ -82,6 +81,7 @@ class RunningMember:
         """Run until shutdown. Call `serving` once the member accepts clients."""
         parts, shutdown = self.parts, self.shutdown
         self.wal.start()
+        parts.driver.tick_observers.append(self._sweep)
         await parts.driver.start()
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -127,7 +127,6 @@ class RunningMember:
             *(task() for task in self.tasks),
             self._stay_published(),
             self._serve_clients(serving),
-            self._sweep(),
         )
 
     async def _stay_published(self) -> None:
@@ -137,12 +136,10 @@ class RunningMember:
             await wait_until_true(lambda: members.get(own) is not None, inf)
         await self.publish(self._published.set)
 
-    async def _sweep(self) -> None:
-        while True:
-            await asyncio.sleep(_SWEEP_SECONDS)
-            for feature in self.parts.features:
-                feature.sweep()
-            self.port.sweep()
+    def _sweep(self) -> None:
+        for feature in self.parts.features:
+            feature.sweep()
+        self.port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
         """Start accepting clients once this member has its state. A removed member never does."""
@@ -207,6 +204,7 @@ class RunningMember:
 
     async def _close(self) -> None:
         parts = self.parts
+        parts.driver.tick_observers.clear()
         await self.waiting.end()
         self.step_down.close()
         parts.stop()

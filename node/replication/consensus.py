@@ -373,7 +373,7 @@ class Consensus(Feature):
     # -- deadlines and stopping
 
     def sweep(self) -> None:
-        """Fail the requests whose deadline has passed. Call this every 50 ms."""
+        """Fail the requests whose deadline has passed."""
         now = self._loop.time()
         self._proposals.expire(now)
         self._window.expire(now)

@@ -21,7 +21,7 @@ class Feature:
         """
 
     def sweep(self) -> None:
-        """Handle what has become due. Called every 50 ms, so it must be quick."""
+        """Handle what has become due. Called at least every 100 ms, so it must be quick."""
 
     def metrics(self) -> Iterable[Metric]:
         """Return the current values for /metrics. Called on each scrape."""

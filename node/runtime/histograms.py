@@ -45,10 +45,10 @@ class Durations:
     Only one thread may call `observe`. `node/member/metrics.py` turns the keys into labels.
     """
 
-    def __init__(self, start: float, count: int) -> None:
-        """The `count` bounds double from `start` seconds."""
+    def __init__(self, start: float, count: int, *keys: Hashable) -> None:
+        """The `count` bounds double from `start` seconds. `keys` have a series from the start."""
         self.bounds = doubling(start, count)
-        self.series: dict[Any, Series] = {}
+        self.series: dict[Any, Series] = {key: Series(count) for key in keys}
         self._start = start
 
     def observe(self, key: Hashable, seconds: float) -> None:
@@ -71,13 +71,8 @@ class Histograms:
 
     def __init__(self) -> None:
         self.requests = Durations(0.001, 14)
-        self.wal_write = Durations(0.001, 14)
-        self.wal_fsync = _histogram(
-            "etcd_disk_wal_fsync_duration_seconds",
-            "Time to write and fsync one WAL batch.",
-            0.001,
-            14,
-        )
+        self.wal_write = Durations(0.001, 14, None)
+        self.wal_fsync = Durations(0.001, 14, None)
         self.backend_commit = _histogram(
             "etcd_disk_backend_commit_duration_seconds", "Latency of database commits.", 0.001, 14
         )

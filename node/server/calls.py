@@ -64,7 +64,7 @@ class Calls:
 
     def sweep(self) -> None:
         """End the streams that need a leader if there has been none for a long time, so that their
-        clients can try another member. Call this every 50 ms.
+        clients can try another member.
         """
         self.observer.log.sweep(self.loop.time())
         if self.needing_leader and self.gate.leaderless:

@@ -41,7 +41,7 @@ class PrefixQuotaMonitor(Feature):
         quotas.rejection_observers.append(self._report)
 
     def sweep(self) -> None:
-        """Continue an unfinished count, and forget removed quotas. Call this every 50 ms."""
+        """Continue an unfinished count, and forget removed quotas."""
         for prefix in self.rejected.keys() - {quota.prefix for quota in self.quotas.all()}:
             del self.rejected[prefix]
         if self._consensus.is_leader and not self._proposed and (quota := self.quotas.uncounted()):

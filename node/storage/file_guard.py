@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BUILDING, DataLost, Directories, Opened
 
-CHECK_SECONDS = 0.1
+CHECK_SECONDS = 0.5
 
 
 class FilesGone(DataLost):

@@ -7,7 +7,7 @@ snapshot, and forwards proposals and reads to the leader.
 from __future__ import annotations
 
 from esker.raft.core.errors import Diverged, EntriesLost, ProposalDropped
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.message import NOTICE, Message, MessageType
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, Entry, Snapshot
 
@@ -109,7 +109,8 @@ def on_append(raft: Raft, message: Message) -> None:
         return
     last = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last is not None:
-        _acknowledge(raft, message.sender, last)
+        if message.context != NOTICE:
+            _acknowledge(raft, message.sender, last)
         return
     hint = min(message.index, log.last_index())
     hint, hint_term = log.find_conflict_by_term(hint, message.log_term)

@@ -19,7 +19,7 @@ from esker.raft.core.errors import (
     SnapshotTemporarilyUnavailable,
     StepRejected,
 )
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.message import NOTICE, Message, MessageType
 from esker.raft.core.progress import Progress, ProgressState
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, Entry, EntryType, Role
@@ -127,13 +127,28 @@ def _replicate(raft: Raft, peer: int, progress: Progress, notify: Callable[[int]
     last = raft.log.last_index()
     entries = progress.next <= last
     news = progress.can_bump_commit(raft.log.committed) and (entries or notify(peer))
-    if (news or entries) and send_append(raft, peer, progress, even_empty=news):
+    context = 0 if entries or _needs_response(raft, progress) else NOTICE
+    if (news or entries) and send_append(raft, peer, progress, even_empty=news, context=context):
         while progress.next <= last and send_append(raft, peer, progress, even_empty=False):
             # Until the end of the log, or until the inflight window is full.
             pass
 
 
-def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) -> bool:
+def _needs_response(raft: Raft, progress: Progress) -> bool:
+    """Whether the leader has to hear where a peer's log matches, or what it knows is committed.
+
+    The latter matters only for handing over after a configuration change.
+    """
+    return (
+        progress.state != ProgressState.REPLICATE
+        or progress.commit < raft.pending_conf_index
+        or not raft.tracker.is_voter(raft.id)
+    )
+
+
+def send_append(
+    raft: Raft, peer: int, progress: Progress, *, even_empty: bool, context: int = 0
+) -> bool:
     """Send one append, or a snapshot if the entries that `peer` needs are compacted.
 
     Returns False if nothing was sent. With `even_empty`, an append without entries is sent too.
@@ -164,6 +179,7 @@ def send_append(raft: Raft, peer: int, progress: Progress, *, even_empty: bool) 
             log_term=previous_term,
             entries=entries,
             commit=log.committed,
+            context=context,
         )
     )
     progress.sent_entries(len(entries))
@@ -190,9 +206,12 @@ def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
+    """Leave out the peers for which appends have done a heartbeat's job since the last round."""
     raft.reads.due = False
     for peer, progress in raft.tracker.progress.items():
-        if peer != raft.id:
+        is_current = progress.advanced and progress.sent_commit == raft.log.committed
+        progress.advanced = False
+        if peer != raft.id and (raft.reads.pending or not is_current):
             _send_heartbeat(raft, peer, progress)
 
 

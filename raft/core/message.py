@@ -25,6 +25,9 @@ import msgspec
 
 from esker.raft.core.types import NONE, Entry, Natural, Snapshot
 
+NOTICE = 1
+"""Marks an append that only brings a new commit index, and needs no response unless it fails."""
+
 
 class MessageType(IntEnum):
     """These numbers are part of the wire format: add new ones at the end, and never reuse one."""
@@ -60,7 +63,7 @@ class Message(msgspec.Struct, array_like=True, kw_only=True):
                  rejected entry; `log_term` is its term.
     context      HEARTBEAT and its response: the latest read position (`read_queue`).
                  READ_INDEX and its response: the token.  VOTE, PRE_VOTE: 1 during a leadership
-                 transfer.  TRANSFER_LEADER: the transferee.
+                 transfer.  TRANSFER_LEADER: the transferee.  APPEND: NOTICE, or 0.
     eager        APPEND_RESPONSE, HEARTBEAT_RESPONSE: the responder has watchers, so its messages
                  must not be delayed. Only the driver uses this (`raft/driver/outbox.py`).
     """

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from esker.raft.core.message import Message
@@ -40,3 +42,11 @@ class Ready(msgspec.Struct, frozen=True, gc=False):
     committed: list[Entry]
     read_states: list[ReadState]
     mark: AppendMark
+
+
+class WalJob(msgspec.Struct, frozen=True, gc=False):
+    """The writes of one Ready. Fields that are None or empty are skipped."""
+
+    hard_state: HardState | None = None
+    entries: Sequence[Entry] = ()
+    snapshot: Snapshot | None = None

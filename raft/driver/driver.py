@@ -45,7 +45,8 @@ log = logging.getLogger("esker.raft")
 class RaftDriver:
     """One member's driver. It is unusable once it has called `on_fatal`.
 
-    `late_ticks` counts the ticks that fired late.
+    `late_ticks` counts the ticks that fired late. `tick_observers` are called on every tick, so
+    that periodic work needs no wake-up of its own.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class RaftDriver:
         commit = max(state.hard_state.commit, applied)
         self._machine, self._snapshots, self._transport = state_machine, snapshots, transport
         self.late_ticks = 0
+        self.tick_observers: list[Callable[[], None]] = []
         self._runner = runner = Runner(self._process, on_fatal)
         self._node = node = RawNode(replace(config.core, applied=applied), storage, log.debug)
         self.wal = queue = WalQueue(wal, runner, state.hard_state, commit, observe_marker)
@@ -264,6 +266,8 @@ class RaftDriver:
                 self._node.tick()
             if not self._applying.installing:
                 self._checkpoints.shorten(self._machine.durable_index())
+            for ticked in self.tick_observers:
+                ticked()
         except Exception as error:
             self._runner.fail(error)
         else:

@@ -15,7 +15,7 @@ from typing import Any
 
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.raw_node import RawNode
-from esker.raft.core.ready import Ready
+from esker.raft.core.ready import Ready, WalJob
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import NONE, Role, Snapshot
 from esker.raft.driver.applying import Applying
@@ -23,7 +23,6 @@ from esker.raft.driver.outbox import Outbox
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.state_machine import StateMachine
 from esker.raft.driver.wal_queue import WalQueue
-from esker.raft.wal.wal import WalJob
 
 
 class ReadyHandler:

@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.driver.runner import Runner
-from esker.raft.wal.wal import WalJob
 
 log = logging.getLogger("esker.raft")
 

@@ -15,25 +15,21 @@ import threading
 import time
 from collections.abc import Callable
 from queue import SimpleQueue
+from typing import Final
 
-import msgspec
+from esker.raft.core.ready import WalJob
+from esker.raft.wal.wal import Wal
 
-from esker.raft.wal.wal import Wal, WalJob
-
-SLOW_SECONDS = 1.0
+SLOW_SECONDS: Final = 1.0
 """A slower write is logged, because it may trigger an election."""
-_STOP = None
 _log = logging.getLogger("raft.wal.wal")
 
 
-class _Write(msgspec.Struct, frozen=True):
-    job: WalJob
-    sync: bool
-    on_done: Callable[[], None] | None
-
-
-class _Release(msgspec.Struct, frozen=True):
-    before: int
+class _Write:
+    def __init__(self, job: WalJob, sync: bool, on_done: Callable[[], None] | None) -> None:
+        self.job = job
+        self.sync = sync
+        self.on_done = on_done
 
 
 class WalThread:
@@ -42,6 +38,8 @@ class WalThread:
     Jobs are written in submission order, and their `on_done` callbacks run on the loop in that
     order. By then a job submitted with `sync` and all earlier ones are durable; other jobs have
     only been written.
+
+    `_queue` has writes, indexes for `Wal.release`, and None to stop.
     """
 
     def __init__(
@@ -62,7 +60,7 @@ class WalThread:
         self._failed = failed
         self._observe = observe
         self._observe_write = observe_write
-        self._queue: SimpleQueue[_Write | _Release | None] = SimpleQueue()
+        self._queue: SimpleQueue[_Write | int | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="wal", daemon=True)
 
     def start(self) -> None:
@@ -74,12 +72,12 @@ class WalThread:
 
     def release(self, index: int) -> None:
         """Queue a `Wal.release` behind the jobs submitted so far."""
-        self._queue.put(_Release(index))
+        self._queue.put(index)
 
     async def stop(self) -> None:
         """Write and report the queued jobs, stop the thread, and close the log. Idempotent."""
         if self._thread.is_alive():
-            self._queue.put(_STOP)
+            self._queue.put(None)
             await asyncio.get_running_loop().run_in_executor(None, self._thread.join)
         # The thread's last callbacks may still be queued: if it has already exited, nothing above
         # has yielded to the loop.
@@ -105,11 +103,11 @@ class WalThread:
             pass
         writes: list[_Write] = []
         released = 0
-        while (item := queue.get()) is not _STOP:
+        while (item := queue.get()) is not None:
             if isinstance(item, _Write):
                 writes.append(item)
             else:
-                released = max(released, item.before)
+                released = max(released, item)
             if queue.empty():
                 break
         if writes:
@@ -118,7 +116,7 @@ class WalThread:
         # marker that permits it has already been written.
         if released:
             self._wal.release(released)
-        return item is not _STOP
+        return item is not None
 
     def _write(self, writes: list[_Write]) -> None:
         started = time.monotonic()

@@ -40,9 +40,8 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import TypeVar
 
-import msgspec
-
 from esker.raft import codec
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.format import RecordKind
@@ -68,14 +67,6 @@ class WalFailed(WalError):
 
 class WalLocked(WalError):
     """Another process is using the directory."""
-
-
-class WalJob(msgspec.Struct, frozen=True, gc=False):
-    """The writes of one Ready. Fields that are None or empty are skipped."""
-
-    hard_state: HardState | None = None
-    entries: Sequence[Entry] = ()
-    snapshot: Snapshot | None = None
 
 
 class Wal:

@@ -29,7 +29,17 @@ from statistics import median
 from typing import NamedTuple
 
 from esker.node.runtime.build import build_name
-from tests.bench import clients, commands, grpc_api, jobs, json_api, kubernetes, operations, recipes  # noqa: F401
+from tests.bench import (  # noqa: F401
+    clients,
+    commands,
+    grpc_api,
+    jobs,
+    json_api,
+    kubernetes,
+    lone_write,
+    operations,
+    recipes,
+)
 from tests.bench.rig import ROWS, Rig, Row
 from tests.cluster.etcd_programs import NO_REFERENCE, REFERENCE
 

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.compat
     "row",
     [
         "Kubernetes",
+        "lone write",
         "JSON list",
         "asyncio txn",
         "eskerctl undo",

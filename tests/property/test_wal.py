@@ -11,9 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 from esker.raft.wal.replay import CorruptWal, WalState
-from esker.raft.wal.wal import Wal, WalJob
+from esker.raft.wal.wal import Wal
 from tests.examples import examples
 from tests.faulty_disk import FaultyDisk, PowerCut
 from tests.wal_check import verify

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from esker.raft.wal.wal import Wal, WalJob
+from esker.raft.core.ready import WalJob
+from esker.raft.wal.wal import Wal
 
 
 class SimWal:

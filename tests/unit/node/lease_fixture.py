@@ -117,4 +117,4 @@ class FakeServer:
         """Let time pass for a process that never pauses."""
         for _ in range(round(seconds / step)):
             self.now += step
-            self.leases.clock.beat()
+            self.leases.clock.sweep()

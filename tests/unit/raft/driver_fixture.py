@@ -8,13 +8,13 @@ from collections.abc import Callable, Sequence
 from esker.raft.core.config import Config
 from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.message import Message
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import ConfState, HardState, Snapshot, SoftState
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.driver.state_machine import CommittedEntry
 from esker.raft.net.transport import CallFailed, MessageReceiver
 from esker.raft.wal.replay import WalState
-from esker.raft.wal.wal import WalJob
 from tests.raft_status import Status, status_of
 from tests.unit.waiting import turns
 

@@ -49,7 +49,7 @@ ACCEPTED = [
     ),
     (["--debug=false"], "log_level", "info"),
     (["--log-output=stdout"], "log_outputs", ("stdout",)),
-    (["--backend-batch-interval="], "backend_batch_interval", 100),
+    (["--backend-batch-interval="], "backend_batch_interval", 1000),
     (["--backend-batch-limit=0"], "backend_batch_limit", 10_000),
     (["--host-whitelist="], "host_whitelist", ("*",)),
     (["--data-dir="], "data_dir", "default.esker"),

@@ -110,7 +110,7 @@ async def test_failed_revokes_are_retried(server: FakeServer) -> None:
     server.propose_now = kept  # type: ignore[method-assign]
     server.pass_time(7.5)
     server.confirm()
-    assert len(server.proposed) == 50
+    assert len(server.proposed) == 100
 
 
 async def test_new_leader_loads_many_leases_in_slices(server: FakeServer) -> None:
@@ -270,10 +270,10 @@ async def test_only_the_leader_serves_lease_rpcs(server: FakeServer) -> None:
 
 async def test_failed_proofs_do_not_use_up_the_revokes_in_flight(server: FakeServer) -> None:
     server.lead()
-    for number in range(1, 121):
+    for number in range(1, 241):
         server.lessor.grant(number, 2)
     server.pass_time(2.6)
     server.confirm(errors.RequestTimedOut())
     server.pass_time(0.5)
     server.confirm()
-    assert len(server.proposed) == 50
+    assert len(server.proposed) == 100

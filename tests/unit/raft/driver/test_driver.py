@@ -14,12 +14,13 @@ from esker.raft.core.conf_change import (
 from esker.raft.core.config import Config
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.message import Message, MessageType
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Snapshot
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.driver.ticker import Ticker
 from esker.raft.wal.replay import WalState
-from esker.raft.wal.wal import WalFailed, WalJob
+from esker.raft.wal.wal import WalFailed
 from tests.unit.raft import core_fixture
 from tests.unit.raft.driver_fixture import (
     NEVER,

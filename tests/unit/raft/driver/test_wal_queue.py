@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import HardState, Snapshot
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.wal_queue import WalQueue
-from esker.raft.wal.wal import WalJob
 from tests.unit.raft.driver_fixture import RecordingWal
 
 

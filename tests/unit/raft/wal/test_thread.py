@@ -9,9 +9,10 @@ from collections.abc import Callable
 
 import pytest
 
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.thread import WalThread
-from esker.raft.wal.wal import Wal, WalFailed, WalJob
+from esker.raft.wal.wal import Wal, WalFailed
 from tests.faulty_disk import FaultyDisk
 from tests.unit.waiting import eventually, until
 

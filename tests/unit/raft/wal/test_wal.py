@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from esker.raft.core.ready import WalJob
 from esker.raft.core.types import Entry, HardState, Snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, NewerWal, WalState
-from esker.raft.wal.wal import Wal, WalFailed, WalJob, WalLocked
+from esker.raft.wal.wal import Wal, WalFailed, WalLocked
 from tests.faulty_disk import FaultyDisk
 from tests.wal_check import verify
 
