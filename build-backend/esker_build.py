@@ -146,6 +146,8 @@ def _translate(paths: list[str], directory: str) -> list[Extension]:
         raise SystemExit(f"mypyc's warnings count as errors. {PURE_ADVICE}")
     for extension in translated:
         extension.include_dirs.append(f"{directory}/esker")  # mypyc misses its own headers.
+        # Otherwise calls between modules are indirect, in case another library replaces a symbol.
+        extension.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
     return translated
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from typing import NamedTuple
 
 from esker.bbolt.reader import FileBytes, is_bbolt, newest_meta
 from esker.mvcc.errors import CorruptionError
@@ -61,19 +62,30 @@ def check_complete(path: str) -> None:
         )
 
 
-def digests(path: str) -> tuple[bytes, bytes] | None:
-    """Return the SHA-256 digest at the end of a backup and that of the rest of the file, or None
-    if it ends without one. Raises OSError.
-    """
-    size = os.path.getsize(path)
-    if size % PAGE_BYTES != DIGEST_BYTES:
+class Digests(NamedTuple):
+    """SHA-256 digests: the one at the end of a backup, that of the rest, and that of both."""
+
+    stored: bytes
+    computed: bytes
+    whole: bytes
+
+
+def has_digest(path: str) -> bool:
+    return os.path.getsize(path) % PAGE_BYTES == DIGEST_BYTES
+
+
+def digests(path: str) -> Digests | None:
+    """Return None if the file ends without a digest. Raises OSError."""
+    if not has_digest(path):
         return None
     with open(path, "rb") as file:
-        digest, remaining = hashlib.sha256(), size - DIGEST_BYTES
+        digest, remaining = hashlib.sha256(), os.path.getsize(path) - DIGEST_BYTES
         while chunk := file.read(min(remaining, 1 << 20)):
             digest.update(chunk)
             remaining -= len(chunk)
-        return file.read(), digest.digest()
+        stored, computed = file.read(), digest.digest()
+        digest.update(stored)
+        return Digests(stored, computed, digest.digest())
 
 
 def _lmdb_bytes(fd: int) -> int:

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import struct
+from typing import Final
 
 MAGIC = 0xED0CDAED
 VERSION = 2
 
-BRANCH, LEAF, META, FREELIST = 1, 2, 4, 16
+BRANCH, LEAF, META = 1, 2, 4
 """Page kinds."""
 BUCKET_FLAG = 1
 """Marks a leaf element whose value is a bucket header."""
 
 HEADER = struct.Struct("<QHHI")
-LEAF_ELEMENT = struct.Struct("<IIII")
+ELEMENT_BYTES: Final = 16
 BRANCH_ELEMENT = struct.Struct("<IIQ")
 BUCKET = struct.Struct("<QQ")
 """A bucket header: root page (0 if an inline page follows) and sequence number."""

@@ -10,18 +10,17 @@
 >>> opened.buckets
 [b'fruit']
 >>> list(opened.leaves(b"fruit"))
-[Leaf(page=3, rows=[(b'apple', b'red'), (b'pear', b'green')])]
+[Leaf(page=2, rows=[(b'apple', b'red'), (b'pear', b'green')])]
 """
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable, Iterator
 from itertools import chain, product
 from operator import attrgetter
 from typing import IO, NamedTuple, Protocol
 
-import msgspec
+from librt.strings import read_u32_le
 
 from esker.bbolt.layout import (
     BRANCH,
@@ -29,9 +28,9 @@ from esker.bbolt.layout import (
     BUCKET,
     BUCKET_FLAG,
     CHECKSUM,
+    ELEMENT_BYTES,
     HEADER,
     LEAF,
-    LEAF_ELEMENT,
     MAGIC,
     META_FIELDS,
     VERSION,
@@ -72,7 +71,7 @@ class FileBytes:
         return self._file.read(part.stop - part.start)
 
 
-class TreePage(msgspec.Struct, frozen=True, gc=False):
+class TreePage(NamedTuple):
     """A branch or a leaf. `data` includes the header and the overflow pages."""
 
     number: int
@@ -81,7 +80,7 @@ class TreePage(msgspec.Struct, frozen=True, gc=False):
     data: bytes
 
 
-class Leaf(msgspec.Struct, frozen=True, gc=False):
+class Leaf(NamedTuple):
     """The keys and values of one leaf. `page` is 0 for an inline page."""
 
     page: int
@@ -249,23 +248,19 @@ def read_leaf(page: TreePage, flags: int) -> list[Row]:
     """
     kind, count, data = page.kind, page.elements, page.data
     at, size, last = HEADER.size, len(data), b""
-    rows: list[Row] = []
-    try:
-        elements = LEAF_ELEMENT.iter_unpack(data[at : at + count * LEAF_ELEMENT.size])
-        for element_flags, offset, key_bytes, value_bytes in elements:
-            start = at + offset
-            middle = start + key_bytes
-            end = middle + value_bytes
-            key = data[start:middle]
-            if end > size or element_flags != flags:
-                raise DamagedFile(f"page {page.number}: element {len(rows)} of {count} is damaged")
-            if key <= last:
-                raise DamagedFile(f"page {page.number}: its keys are not in order")
-            rows.append((key, data[middle:end]))
-            last = key
-            at += 16
-    except struct.error:
-        kind = 0
-    if kind != LEAF or len(rows) != count:
+    if kind != LEAF or at + count * ELEMENT_BYTES > size:
         raise DamagedFile(f"page {page.number}: it is not a leaf with {count} elements")
+    rows: list[Row] = []
+    for _ in range(count):
+        start: int = at + read_u32_le(data, at + 4)
+        middle: int = start + read_u32_le(data, at + 8)
+        end: int = middle + read_u32_le(data, at + 12)
+        key = data[start:middle]
+        if end > size or read_u32_le(data, at) != flags:
+            raise DamagedFile(f"page {page.number}: element {len(rows)} of {count} is damaged")
+        if key <= last:
+            raise DamagedFile(f"page {page.number}: its keys are not in order")
+        rows.append((key, data[middle:end]))
+        last = key
+        at += ELEMENT_BYTES
     return rows

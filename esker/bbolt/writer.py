@@ -7,7 +7,9 @@ the file size.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import BinaryIO
+from typing import BinaryIO, Final
+
+from librt.strings import BytesWriter, write_i32_le
 
 from esker.bbolt.layout import (
     BRANCH,
@@ -15,10 +17,9 @@ from esker.bbolt.layout import (
     BUCKET,
     BUCKET_FLAG,
     CHECKSUM,
-    FREELIST,
+    ELEMENT_BYTES,
     HEADER,
     LEAF,
-    LEAF_ELEMENT,
     MAGIC,
     META,
     META_FIELDS,
@@ -27,71 +28,117 @@ from esker.bbolt.layout import (
     fnv_1a,
 )
 
-PAGE_SIZE = 4096
-FREELIST_PAGE = 2
-FIRST_PAGE = 3
-PAGE_CAPACITY = PAGE_SIZE - HEADER.size
+PAGE_SIZE: Final = 4096
+PAGE_CAPACITY: Final = PAGE_SIZE - 16
+_META_PAGES: Final = 2
+_NO_FREELIST: Final = (1 << 64) - 1
+"""As in etcd's own files. bbolt takes the pages that nothing refers to as free."""
+_LONG_LEAF_BYTES: Final = 512 << 10
 
 WritePage = Callable[[int, int, bytes], int]
 
 
-class BboltWriter:
-    """A file being written. Add buckets in name order; the file is valid only after `finish`."""
+def pages_for(sizes: list[int]) -> int:
+    """Return enough pages for buckets of these sizes, counting ELEMENT_BYTES for each row.
 
-    def __init__(self, file: BinaryIO) -> None:
+    Two neighboring leaves have more than _LONG_LEAF_BYTES together. Each wastes less than a page
+    besides its header, and needs less than one branch page if keys are short.
+    """
+    pages = _META_PAGES + 1
+    for size in sizes:
+        leaves = 2 * size // _LONG_LEAF_BYTES + 1
+        pages += (size + HEADER.size * leaves) // PAGE_SIZE + leaves + leaves // 2
+    return pages
+
+
+class BboltWriter:
+    """A file being written. Add buckets in name order; the file is valid only after `finish`.
+
+    A bbolt file begins with its size and the place of its root. Given a size from `pages_for`, the
+    writer never seeks, so the file can be sent while it is written. It then packs the rows into
+    long leaves, and fills what remains before the root with free pages.
+    """
+
+    def __init__(self, file: BinaryIO, pages: int = 0) -> None:
         self._file = file
-        self._next = FIRST_PAGE
+        self._pages = pages
+        self._capacity = _LONG_LEAF_BYTES if pages else PAGE_CAPACITY
+        self._next = _META_PAGES
         self._buckets: list[Row] = []
-        file.write(bytes(FIRST_PAGE * PAGE_SIZE))
+        self._branches = _Branches(self._write_page)
+        self._leaf: list[Row] = []
+        self._leaf_bytes = 0
+        file.write(_meta_pages(pages) if pages else bytes(_META_PAGES * PAGE_SIZE))
 
     def add_bucket(self, name: bytes, rows: Iterable[Row]) -> None:
-        """Write a bucket. The keys must be ascending and not empty."""
-        self._buckets.append((name, BUCKET.pack(self._write_tree(rows, 0), 0)))
+        """Write a bucket, or its last rows. The keys must be ascending and not empty."""
+        self.add_rows(rows)
+        leaf, self._leaf, self._leaf_bytes = self._leaf, [], 0
+        root = self._branches.finish(leaf[0][0] if leaf else b"", self._write_leaf(leaf, 0))
+        self._branches = _Branches(self._write_page)
+        self._buckets.append((name, BUCKET.pack(root, 0)))
+
+    def add_rows(self, rows: Iterable[Row]) -> None:
+        """Write rows of the bucket that the next `add_bucket` names."""
+        for row in rows:
+            size = ELEMENT_BYTES + len(row[0]) + len(row[1])
+            if self._leaf_bytes + size > self._capacity and self._leaf:
+                self._branches.add(0, self._leaf[0][0], self._write_leaf(self._leaf, 0))
+                self._leaf, self._leaf_bytes = [], 0
+            self._leaf.append(row)
+            self._leaf_bytes += size
+
+    def pad(self, limit: int) -> bool:
+        """After the last bucket, write up to `limit` free pages. Return whether more are due."""
+        count = max(0, min(limit, self._pages - 1 - self._next))
+        self._file.write(bytes(count * PAGE_SIZE))
+        self._next += count
+        return self._next < self._pages - 1
 
     def finish(self) -> None:
-        """Write the root, the empty freelist and the two meta pages."""
-        root = self._write_tree(self._buckets, BUCKET_FLAG)
-        self._file.seek(0)
-        for txid in (0, 1):
-            fields = META_FIELDS.pack(
-                *(MAGIC, VERSION, PAGE_SIZE, 0, root, 0, FREELIST_PAGE, self._next, txid)
-            )
-            page = HEADER.pack(txid, META, 0, 0) + fields + CHECKSUM.pack(fnv_1a(fields))
-            self._file.write(page.ljust(PAGE_SIZE, b"\0"))
-        self._file.write(HEADER.pack(FREELIST_PAGE, FREELIST, 0, 0))
-
-    def _write_tree(self, rows: Iterable[Row], flags: int) -> int:
-        """Write a tree and return its root page number."""
-        branches = _Branches(self._write_page)
-        page: list[Row] = []
-        free = PAGE_CAPACITY
-        for row in rows:
-            key, value = row
-            free -= LEAF_ELEMENT.size + len(key) + len(value)
-            if free < 0 and page:
-                branches.add(0, page[0][0], self._write_leaf(page, flags))
-                page = []
-                free = PAGE_CAPACITY - LEAF_ELEMENT.size - len(key) - len(value)
-            page.append(row)
-        last = self._write_leaf(page, flags)
-        return branches.finish(page[0][0] if page else b"", last)
+        """Write the root, which is the last page, and the meta pages unless they came first."""
+        self.pad(self._pages)
+        root = self._write_leaf(self._buckets, BUCKET_FLAG)
+        if self._pages:
+            assert (root, self._next) == (self._pages - 1, self._pages), "the size was too small"
+        else:
+            self._file.seek(0)
+            self._file.write(_meta_pages(self._next, root))
 
     def _write_leaf(self, rows: list[Row], flags: int) -> int:
-        elements, offset = [], len(rows) * LEAF_ELEMENT.size
+        elements, offset = BytesWriter(), len(rows) * ELEMENT_BYTES
+        parts = [b""]
         for key, value in rows:
-            elements.append(LEAF_ELEMENT.pack(flags, offset, len(key), len(value)))
-            offset += len(key) + len(value) - LEAF_ELEMENT.size
-        data = [payload for row in rows for payload in row]
-        return self._write_page(LEAF, len(rows), b"".join(elements + data))
+            write_i32_le(elements, flags)
+            write_i32_le(elements, offset)
+            write_i32_le(elements, len(key))
+            write_i32_le(elements, len(value))
+            offset += len(key) + len(value) - ELEMENT_BYTES
+            parts.append(key)
+            parts.append(value)
+        parts[0] = elements.getvalue()
+        return self._write_page(LEAF, len(rows), b"".join(parts))
 
     def _write_page(self, kind: int, count: int, payload: bytes) -> int:
         """Append a page and return its number."""
         number = self._next
         pages = -(-(HEADER.size + len(payload)) // PAGE_SIZE)
         self._next += pages
-        page = HEADER.pack(number, kind, count, pages - 1) + payload
-        self._file.write(page.ljust(pages * PAGE_SIZE, b"\0"))
+        self._file.write(HEADER.pack(number, kind, count, pages - 1))
+        self._file.write(payload)
+        self._file.write(bytes(pages * PAGE_SIZE - HEADER.size - len(payload)))
         return number
+
+
+def _meta_pages(pages: int, root: int = 0) -> bytes:
+    data = b""
+    for txid in range(_META_PAGES):
+        fields = META_FIELDS.pack(
+            *(MAGIC, VERSION, PAGE_SIZE, 0, root or pages - 1, 0, _NO_FREELIST, pages, txid)
+        )
+        page = HEADER.pack(txid, META, 0, 0) + fields + CHECKSUM.pack(fnv_1a(fields))
+        data += page.ljust(PAGE_SIZE, b"\0")
+    return data
 
 
 class _Branches:

@@ -77,8 +77,8 @@ def is_corrupt(status: StatusResponse) -> bool:
 def download(client: BlockingClient, path: str, reporter: Reporter = SILENT) -> None:
     """Download a snapshot to `path`, fsync it and verify its digest.
 
-    The client's `timeout` limits the wait for the first byte, which an esker member sends once it
-    has prepared the whole file. Raises SnapshotError, OSError and the client's errors.
+    The client's `timeout` limits the wait for the first byte. Raises SnapshotError, OSError and the
+    client's errors.
     """
     with open(path, "wb") as file:
         # The snapshot contains every password hash.

@@ -117,8 +117,10 @@ def require_complete(path: str) -> None:
         raise SnapshotError(f"stat {path}: {(error.strerror or str(error)).lower()}") from error
 
 
-def check_digest(path: str, *, required: bool) -> None:
-    """Verify the file's trailing digest. A missing digest is an error only if `required`."""
+def check_digest(path: str, *, required: bool) -> str:
+    """Verify the file's trailing digest, and return that of the whole file. A missing digest is an
+    error if `required`, and otherwise gives "".
+    """
     try:
         found = digests(path)
     except OSError as error:
@@ -135,6 +137,7 @@ def check_digest(path: str, *, required: bool) -> None:
         raise SnapshotError(
             f"{path} is damaged: expected sha256 {found[0].hex()}, got {found[1].hex()}"
         )
+    return found.whole.hex() if found else ""
 
 
 def _read_contents(path: str) -> Contents:

@@ -36,7 +36,7 @@ from typing import NamedTuple
 from esker.mvcc.backend import BackendSize
 from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError
 from esker.mvcc.lmdb.checksums import failure_of
-from esker.mvcc.lmdb.generations import Generation, Generations
+from esker.mvcc.lmdb.generations import Generation, Generations, free_bytes
 from esker.mvcc.lmdb.rebuild import Outcome, Rebuild
 from esker.mvcc.lmdb.rows import CommittedRows
 from esker.mvcc.lmdb.scrub import ScrubStep
@@ -129,6 +129,7 @@ class LmdbBackend(Overlay):
         on_commit: Callable[[CommitStats], None] = lambda stats: None,
         on_fatal: Callable[[Exception], None] = _raise,
         hit: Callable[[str], None] = lambda name: None,
+        is_trusted: bool = False,
     ) -> None:
         """Open or create the database and clean up after interrupted work. Blocks on the disk.
 
@@ -136,7 +137,7 @@ class LmdbBackend(Overlay):
         the database cannot be opened.
         """
         generations = Generations(os.fspath(path), map_size, tables)
-        generation = generations.open()
+        generation = generations.open(is_trusted=is_trusted)
         generation.acquire()
         self._post = post
         self._clock = clock
@@ -245,6 +246,12 @@ class LmdbBackend(Overlay):
 
     def size(self) -> BackendSize:
         return self._size
+
+    def room(self) -> int:
+        """Return the bytes by which the file can still grow, on its disk and in its map."""
+        generation = self._rows.generation
+        in_map: int = generation.env.info()["map_size"] - self._size.size
+        return min(in_map, free_bytes(os.path.dirname(generation.directory)))
 
     def info(self) -> BackendInfo:
         return BackendInfo(

@@ -91,6 +91,10 @@ class DatabaseFile:
             return iter(self.meta.items())
         return self._verified(table) if table in self.tables else iter(())
 
+    def extent(self, table: str) -> tuple[int, int]:
+        """See `PageFile.extent`."""
+        return self._pages.extent(table)
+
     def check(self, inspect: Callable[[str, Iterator[Row]], None] | None = None) -> None:
         """Verify every page and row. `inspect` is offered the rows of each table."""
         for table in self.tables:
@@ -167,14 +171,14 @@ def write_file(
         env.sync(True)
 
 
-def batches(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
-    """Yield (about BATCH_BYTES of rows, their size in bytes)."""
+def batches(rows: Iterable[Row], limit: int = BATCH_BYTES) -> Iterator[tuple[list[Row], int]]:
+    """Yield (about `limit` bytes of rows, their size in bytes)."""
     batch: list[Row] = []
     size = 0
     for row in rows:
         batch.append(row)
         size += len(row[0]) + len(row[1])
-        if size > BATCH_BYTES:
+        if size > limit:
             yield batch, size
             batch, size = [], 0
     if batch:

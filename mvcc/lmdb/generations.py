@@ -213,9 +213,9 @@ class Generations:
         self._map_size = map_size
         self._tables = tables
 
-    def open(self) -> Generation:
+    def open(self, *, is_trusted: bool = False) -> Generation:
         """Verify and open the generation that CURRENT names, or create the first one.
-        Remove all others.
+        Remove all others. With `is_trusted`, this process has just written it: skip verifying.
 
         Raises NewerFormat, or CorruptionError if the database is damaged or CURRENT is unreadable,
         names a missing generation, or is absent although a generation has data. No crash can cause
@@ -235,7 +235,8 @@ class Generations:
         else:
             # Every start reads the whole file before LMDB does. So if damage kills a member inside
             # LMDB, its next start ends here.
-            verify(current_file(self.path))
+            if not is_trusted:
+                verify(current_file(self.path))
             generation = self.load(self._file(f"{number:08d}"))
         self._remove_others(number)
         return generation

@@ -108,6 +108,11 @@ class PageFile:
         """Like `rows`, but in lists that end with a page, or after about _READ_BYTES."""
         return self._batches(self.tables[table], 0, 0)
 
+    def extent(self, table: str) -> tuple[int, int]:
+        """Return a table's number of rows, and the bytes of the pages that hold them."""
+        tree = self.tables[table]
+        return tree.rows, (tree.leaf_pages + tree.overflow_pages) * self._page_bytes
+
     def check_free_list(self) -> None:
         """Check that every page is either used or free, once. Read each table once before this.
 

@@ -17,7 +17,9 @@ import hashlib
 import os
 import shutil
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 import lmdb
@@ -97,6 +99,11 @@ def bumped(used: int, clock_revision: int, bump: int = SAFE_BUMP) -> int:
     return clock_revision if clock_revision > used else used + bump + clock_revision % bump
 
 
+def _sha256(path: str) -> str:
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
 def restore_snapshot(
     path: str,
     *,
@@ -110,6 +117,7 @@ def restore_snapshot(
     seen_revision: int = 0,
     clock_revision: int = 0,
     advance: Advance = lambda done, left: None,
+    digest_of: Callable[[str], str] = _sha256,
 ) -> int:
     """Durably create a member in `data_dir` (and `wal_dir`, if set) from the snapshot at `path`.
 
@@ -118,6 +126,9 @@ def restore_snapshot(
     that is above both, and all older ones are compacted.
     `advance` reports progress while an etcd file is converted. Returns the member's revision. On
     RestoreError or OSError, `data_dir` is unchanged.
+
+    `digest_of(path)` runs in a thread meanwhile, and may raise to reject the file. The cluster ID
+    derives from it, so neither a surviving old member nor one restored from other data can join.
     """
     # Build inside `data_dir`, which may be a mount point and so cannot be replaced by a rename.
     building = os.path.join(data_dir, BUILDING)
@@ -139,13 +150,16 @@ def restore_snapshot(
         raise RestoreError(f"wal-dir {wal_dir} already contains a WAL")
     shutil.rmtree(building, ignore_errors=True)
     try:
-        copy_database(path, directories.backend, advance)
+        with ThreadPoolExecutor(1) as thread:
+            hashing = thread.submit(digest_of, path)
+            copy_database(path, directories.backend, advance)
+        source = hashing.result() + (f"+{bump_revision}" if bump_revision else "")
         with open_tables(directories.backend) as (environment, tables):
             revision = max(stored_revisions(environment, tables))
             if bump_revision:
                 revision = bumped(max(revision, seen_revision), clock_revision, bump_revision)
                 _bump_revision(tables, revision)
-        asyncio.run(bootstrap(config, _digest(path, bump_revision)))
+        asyncio.run(bootstrap(config, source))
         os.rename(os.path.join(building, "member"), os.path.join(data_dir, "member"))
     except (BootstrapError, ConversionError, MvccError, lmdb.Error) as error:
         raise RestoreError(str(error)) from error
@@ -200,7 +214,7 @@ def open_tables(backend: str) -> Iterator[tuple[lmdb.Environment, Tables]]:
         environment.sync(True)
 
 
-def open_copy(backend: str) -> LmdbBackend:
+def open_copy(backend: str, *, is_trusted: bool = False) -> LmdbBackend:
     """Open the database that `copy_database` has made, on the running event loop."""
     return LmdbBackend(
         backend,
@@ -208,6 +222,7 @@ def open_copy(backend: str) -> LmdbBackend:
         map_size=os.path.getsize(os.path.join(backend, GENERATION, "data.mdb")) + SPARE_BYTES,
         post=asyncio.get_running_loop().call_soon_threadsafe,
         clock=time.monotonic,
+        is_trusted=is_trusted,
     )
 
 
@@ -257,17 +272,9 @@ def stored_revisions(environment: lmdb.Environment, tables: Mapping[str, Any]) -
     return max(written, finished), max(scheduled, finished)
 
 
-def _digest(path: str, bump_revision: int) -> str:
-    """Return the snapshot's digest, plus the revision bump if any. The new cluster ID is derived
-    from it, so neither a surviving old member nor one restored from other data can join.
-    """
-    with open(path, "rb") as file:
-        digest = hashlib.file_digest(file, "sha256").hexdigest()
-    return f"{digest}+{bump_revision}" if bump_revision else digest
-
-
 async def bootstrap(config: NodeConfig, source: str) -> None:
     """Write the new cluster's initial state to the copied database, and create the WAL."""
-    opened = await open_data(config, OPENER, joining=None, source=source)
+    opener = OPENER._replace(backend=partial(open_copy, is_trusted=True))
+    opened = await open_data(config, opener, joining=None, source=source)
     opened.wal.close()
     opened.backend.close()

@@ -1,6 +1,6 @@
 """Long-running database maintenance.
 
 operations        defragmentation and hashes
-snapshots         prepares the file for `snapshot save`; `converter` is its child process
+snapshots         converts the database while a client downloads it
 corruption_check  compares hashes between members and raises the CORRUPT alarm
 """

@@ -6,8 +6,7 @@ import asyncio
 import logging
 import zlib
 from collections import deque
-from contextlib import AbstractAsyncContextManager, closing
-from typing import BinaryIO
+from contextlib import closing
 
 import lmdb
 
@@ -42,14 +41,10 @@ class MaintenanceOperations:
         self._loop = asyncio.get_running_loop()
         self._hashing = asyncio.Semaphore(HASHES_MAX)
         self._defragmenting = asyncio.Lock()
-        self._snapshots = Snapshots(backend)
+        self.snapshot = Snapshots(backend).read
 
     def size(self) -> BackendSize:
         return self._backend.size()
-
-    def open_snapshot(self) -> AbstractAsyncContextManager[BinaryIO]:
-        """Return the database as a temporary file in etcd's format; see `Snapshots.open`."""
-        return self._snapshots.open()
 
     async def defragment(self) -> None:
         """Rewrite the database file without its free pages, while still serving requests. Raises

@@ -31,14 +31,13 @@ async def run_child(
     command: Sequence[str],
     *,
     stdin: bytes = b"",
-    pass_fds: Sequence[int] = (),
     on_output: Callable[[bytes], None] = lambda chunk: None,
 ) -> Exit:
     """Run `command` to its end, or kill it if the task is canceled. `on_output` gets each chunk of
     stdout as it arrives. Raises OSError if the child cannot be started.
     """
     process = await asyncio.create_subprocess_exec(
-        *command, env=environment(), pass_fds=pass_fds, stdin=PIPE, stdout=PIPE, stderr=PIPE
+        *command, env=environment(), stdin=PIPE, stdout=PIPE, stderr=PIPE
     )
     assert process.stdin and process.stdout and process.stderr
     try:

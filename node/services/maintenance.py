@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import os
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import suppress
-from typing import BinaryIO, TypeVar
+from contextlib import aclosing, suppress
+from typing import TypeVar
 
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
 from esker.node.apply.requests import Caller
@@ -65,9 +63,6 @@ CATCH_UP_SECONDS = 1.0
 """How long a defragmentation waits for earlier entries to be applied."""
 
 _VERSION = re.compile(r"(0|[1-9]\d{0,8})\.(0|[1-9]\d{0,8})(\.(0|[1-9]\d{0,8}))?", re.ASCII)
-
-READ_BYTES = 1 << 20
-"""The size of one read from the snapshot file."""
 
 
 class MaintenanceService:
@@ -204,10 +199,14 @@ class MaintenanceService:
     ) -> AsyncIterator[SnapshotResponse]:
         """Yield a consistent copy of the database in etcd's format, followed by its SHA-256."""
         start = time.monotonic()
-        async with self._database.open_snapshot() as file:
-            self._histograms.snapshot.observe(time.monotonic() - start)
-            async for message in _messages(file):
-                yield message
+        async with aclosing(self._database.snapshot()) as pieces:
+            async for piece, left in pieces:
+                for end in range(BLOB_BYTES, len(piece) + BLOB_BYTES, BLOB_BYTES):
+                    remaining = left + max(0, len(piece) - end)
+                    yield SnapshotResponse(
+                        remaining, piece[end - BLOB_BYTES : end], STORAGE_VERSION
+                    )
+        self._histograms.snapshot.observe(time.monotonic() - start)
 
 
 def downgrade_target(version: str) -> str:
@@ -232,21 +231,3 @@ async def _timed(histogram: Histogram, work: Awaitable[Result]) -> Result:
     result = await work
     histogram.observe(time.monotonic() - start)
     return result
-
-
-async def _messages(file: BinaryIO) -> AsyncIterator[SnapshotResponse]:
-    """Yield the file as snapshot messages. A thread does the reading and hashing."""
-    digest = hashlib.sha256()
-
-    def read() -> bytes:
-        data = file.read(READ_BYTES)
-        digest.update(data)
-        return data
-
-    remaining = os.fstat(file.fileno()).st_size
-    while data := await asyncio.to_thread(read):
-        for start in range(0, len(data), BLOB_BYTES):
-            blob = data[start : start + BLOB_BYTES]
-            remaining -= len(blob)
-            yield SnapshotResponse(remaining, blob, STORAGE_VERSION)
-    yield SnapshotResponse(0, digest.digest(), STORAGE_VERSION)

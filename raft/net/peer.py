@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
 from typing import Any
 
 from esker.raft.codec import encode_message
@@ -155,9 +154,9 @@ class Peer:
 
     async def _pause(self, seconds: float) -> None:
         self._hurry.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._hurry.wait()
+        timer = self._loop.call_later(seconds, self.hurry)
+        await self._hurry.wait()
+        timer.cancel()
 
     async def _use(self, stream: OutgoingStream) -> float:
         """Use `stream` until it closes, and return how many seconds it was open."""

@@ -42,14 +42,6 @@ def save(rig: Rig, keys: int) -> None:
     rig.command(*words, "snapshot", "save", rig.directory / "db")
 
 
-@row("eskerctl snapshot restore of {:,} keys of 1 kB", 20_000, rival="etcdutl")
-def restore(rig: Rig, keys: int) -> None:
-    file = rig.directory / "db"
-    run(*program(rig, rig.cluster(keys, 1000, size=1)), "snapshot", "save", file)
-    words = (REFERENCE.etcdutl,) if rig.side == "etcdutl" else ESKERCTL
-    rig.command(*words, "snapshot", "restore", file, f"--data-dir={rig.directory}/restored")
-
-
 @row("eskerctl space of {:,} MB of Kubernetes objects", 100, rival="")
 def space(rig: Rig, size: int) -> None:
     kubernetes_objects.write_database(rig.directory / "db", size * 1e6)

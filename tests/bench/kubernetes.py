@@ -44,9 +44,8 @@ import uvloop
 
 from tests.bench import kubernetes_traffic as traffic
 from tests.bench.kubernetes_traffic import ApiServers, Lists, Request, Snapshot, arrivals
-from tests.bench.rig import ESKERCTL, FLAGS, LIMIT_SECONDS, Rig, cpu_seconds, megabytes, row, run
+from tests.bench.rig import LIMIT_SECONDS, Rig, cpu_seconds, megabytes, row
 from tests.cluster.certificates import Authority
-from tests.cluster.etcd_programs import REFERENCE
 from tests.cluster.harness import Member
 from tests.cluster.secure import context_of, secure_cluster
 
@@ -56,23 +55,11 @@ SMALL_REQUESTS = ("lease renewal", "node status", "pod update", "pod get", "Even
 
 def restored(rig: Rig, snapshot: Snapshot, authority: Authority) -> list[Member]:
     """Run three members on the snapshot. The first one leads."""
-
-    def restore(member: Member) -> None:
-        flags = {name: member.flags[name] for name in ("initial-cluster", "initial-cluster-token")}
-        flags |= {"name": member.name, "data-dir": str(member.data_dir)}
-        flags |= {"initial-advertise-peer-urls": member.peer_url}
-        words = ["snapshot", "restore", snapshot.path, "--skip-hash-check"]
-        words += [f"--{name}={value}" for name, value in flags.items()]
-        if rig.side == "etcd":
-            run(REFERENCE.etcdutl, *words)
-            member.command = (REFERENCE.etcd,)
-        else:
-            run(*ESKERCTL, *words, "--bump-revision=0")
-        member.flags |= FLAGS
-
-    cluster = rig.enter_context(secure_cluster(rig.directory, authority, clients=True))
+    cluster = rig.adopt(secure_cluster(rig.directory, authority, clients=True))
     with ThreadPoolExecutor() as threads:
-        list(threads.map(restore, cluster))
+        list(
+            threads.map(lambda each: rig.restore(each, snapshot.path, "--skip-hash-check"), cluster)
+        )
     for member in cluster:
         member.start()
     cluster.wait_healthy(LIMIT_SECONDS)

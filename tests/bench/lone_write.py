@@ -17,9 +17,8 @@ from statistics import median
 import uvloop
 
 from tests.bench.lean_grpc import Connection
-from tests.bench.rig import FLAGS, Rig, row
+from tests.bench.rig import Rig, row
 from tests.cluster.certificates import Authority
-from tests.cluster.etcd_programs import REFERENCE
 from tests.cluster.harness import Member
 from tests.cluster.secure import context_of, secure_cluster
 from tests.protobuf_messages import field
@@ -76,9 +75,5 @@ async def write_alone(rig: Rig, members: list[Member], context: SSLContext, size
 @row("lone write of {:,} bytes, with TLS and three watchers", 500)
 def lone_write(rig: Rig, size: int) -> None:
     authority = Authority(rig.directory / "tls")
-    cluster = rig.enter_context(secure_cluster(rig.directory, authority, clients=True))
-    for member in cluster:
-        member.flags |= FLAGS
-        member.command = (REFERENCE.etcd,) if rig.side == "etcd" else member.command
-    cluster.start()
+    cluster = rig.adopt(secure_cluster(rig.directory, authority, clients=True)).start()
     uvloop.run(write_alone(rig, cluster.members, context_of(authority, "client"), size))

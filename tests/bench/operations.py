@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from contextlib import closing
 
 from tests.bench.json_api import under_load
 from tests.bench.rig import LIMIT_SECONDS, PREFIX, Rig, fill, key, megabytes, row, run
@@ -52,12 +54,41 @@ def defragment(rig: Rig, keys: int) -> None:
         _patient(leader).defragment()
 
 
-@row("snapshot of {:,} keys of 1 kB, by etcdctl", 20_000)
+@row("snapshot of {:,} keys of 1 kB, by etcdctl", 20_000, 200_000, 2_000_000)
 def snapshot(rig: Rig, keys: int) -> None:
-    leader = rig.cluster(keys, 1000)[0]
+    leader = rig.cluster(keys, 1000, size=1)[0]
     with rig.beside_a_writer(leader):
         words = f"--endpoints={leader.endpoint}", "snapshot", "save", rig.directory / "db"
         run(REFERENCE.etcdctl, *words)
+    client = _patient(leader)
+    with closing(client), rig.timed("first byte"):
+        next(client.snapshot())
+
+
+@row("restore of {:,} keys of 1 kB, until a member serves", 20_000, 200_000, 2_000_000)
+def restore(rig: Rig, keys: int) -> None:
+    """Each side restores its own snapshot."""
+    member, file = rig.cluster(keys, 1000, size=1)[0], rig.directory / "db"
+    run(REFERENCE.etcdctl, f"--endpoints={member.endpoint}", "snapshot", "save", file)
+    member.kill()
+    member.wipe()
+    os.sync()
+    with rig.timed():
+        rig.restore(member, file)
+        member.start()
+        _until(lambda: member.client.get(key(0)))
+
+
+@row("start of a new cluster of {}", 1, 3)
+def start(rig: Rig, size: int) -> None:
+    """Until the first write. A lone member has no --initial-cluster, as in a test suite."""
+    cluster = rig.new_cluster(size)
+    if size == 1:
+        del cluster[0].flags["initial-cluster"]
+    with rig.timed():
+        for member in cluster:
+            member.start()
+        _until(lambda: cluster[0].client.put(b"probe", b"value"))
 
 
 @row("restart with {:,} keys", 100_000)

@@ -103,11 +103,27 @@ class Rig(ExitStack):
         self.directory, self.side = directory, side
         self.figures: dict[str, float] = {}
 
+    def new_cluster(self, size: int) -> Cluster:
+        """A cluster that has not started: of etcd on its side, and otherwise of esker."""
+        return self.adopt(Cluster(self.directory, size))
+
+    def adopt(self, cluster: Cluster) -> Cluster:
+        for member in self.enter_context(cluster):
+            member.flags |= FLAGS
+            member.command = (REFERENCE.etcd,) if self.side == "etcd" else member.command
+        return cluster
+
+    def restore(self, member: Member, file: Path, *words: str) -> None:
+        flags = {name: member.flags[name] for name in ("initial-cluster", "initial-cluster-token")}
+        flags |= {"name": member.name, "data-dir": str(member.data_dir)}
+        flags |= {"initial-advertise-peer-urls": member.peer_url}
+        program = (REFERENCE.etcdutl,) if self.side == "etcd" else ESKERCTL
+        words += tuple(f"--{name}={value}" for name, value in flags.items())
+        run(*program, "snapshot", "restore", file, "--bump-revision=0", *words)
+
     def cluster(self, keys: int = 0, value_bytes: int = 100, *, size: int = 3) -> Cluster:
-        """Start etcd on its side, and otherwise esker. The first member leads."""
-        cluster = self.enter_context(Cluster(self.directory, size, FLAGS))
-        for member in cluster if self.side == "etcd" else ():
-            member.command = (REFERENCE.etcd,)
+        """Start a cluster. The first member leads."""
+        cluster = self.new_cluster(size)
         cluster.start()
         cluster.members = [cluster.wait_leader(), *cluster.followers()]
         if keys:

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
-import signal
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.cluster.client import ApiError
-from tests.cluster.eskerctl import Background, all_of, ok, run
+from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import Programs, on_each_etcd, started
 from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.processes import children, unnamed_files
 from tests.cluster.test_etcd_files import ALL, LEASES, NewCluster, new_etcd, write_history
 from tests.etcd_snapshots import in_lmdb_format
 
@@ -135,45 +131,27 @@ def test_save_picks_a_healthy_member(cluster: Cluster, tmp_path: Path) -> None:
     assert all(member.client_url in done.err for member in cluster)
 
 
-FREEZE_CONVERTER = """
-import os, signal, sys
-if "esker.node.maintenance.converter" in sys.orig_argv:
-    os.kill(os.getpid(), signal.SIGSTOP)
-"""
-"""A sitecustomize module. The converter is too short-lived to be caught reliably from outside."""
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-@pytest.mark.parametrize("ending", ["disconnect", "stop", "kill"])
-def test_an_interrupted_conversion_leaves_nothing(
-    ending: str, new_cluster: NewCluster, tmp_path: Path
+@pytest.mark.parametrize("ending", ["disconnect", "stop"])
+def test_an_interrupted_download_releases_the_database(
+    ending: str, new_cluster: NewCluster
 ) -> None:
-    (tmp_path / "sitecustomize.py").write_text(FREEZE_CONVERTER)
-    cluster = new_cluster(1)
-    member = cluster[0]
-    member.start(environment={"PYTHONPATH": str(tmp_path)})
-    cluster.wait_healthy()
-    member.client.put(b"color", b"red")
-    assert member.process is not None
-    pid = member.process.pid
-    with Background("snapshot", "save", str(tmp_path / "backup.db"), at=member.client_url) as save:
-        wait_until("the converter has started", lambda: bool(children(pid)))
-        (converter,) = children(pid)
-        status = Path(f"/proc/{converter}/status")
-        wait_until("it is frozen", lambda: "T (stopped)" in status.read_text())
-        assert len(unnamed_files(converter, member.data_dir)) == 1
-        if ending == "disconnect":
-            save.kill()
-        elif ending == "stop":
-            assert member.stop() == 0
-        else:
-            member.kill()
-            os.kill(converter, signal.SIGCONT)
-        wait_until(
-            "the files are closed",
-            lambda: not any(unnamed_files(each, member.data_dir) for each in (pid, converter)),
-        )
-    assert sorted(os.listdir(member.data_dir / "member/backend")) == ["00000001", "CURRENT"]
+    member = new_cluster(1).start()[0]
+    for number in range(40):
+        member.client.put(b"%d" % number, bytes(1 << 20))
+
+    def readers() -> float:
+        return member.client.metrics()["etcd_mvcc_db_open_read_transactions"]
+
+    idle, client = readers(), member.connect()
+    blobs = client.snapshot()
+    next(blobs)
+    assert readers() == idle + 1
+    if ending == "stop":
+        assert member.stop() == 0
+    else:
+        client.close()
+        blobs.close()
+        wait_until("the copy is closed", lambda: readers() == idle)
     assert "Traceback" not in member.log()
 
 

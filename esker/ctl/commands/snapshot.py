@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import Any
 
 import click
 
+from esker.analyzer.truncation import has_digest
 from esker.ctl.options import BAD_ARGUMENTS, IO_ERROR, fail, new_client, takes
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command, Group
@@ -15,7 +17,6 @@ from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.files.bootstrap import LEFT_BY_RESTORES, Directories
 from esker.node.files.etcd_files.convert import (
     ConversionError,
-    append_digest,
     is_etcd_file,
     to_etcd,
 )
@@ -181,7 +182,9 @@ def restore(
         fail(f'data-dir "{data_dir}" not empty or could not be read')
     require_complete(path)
     if not skip_hash_check:
-        check_digest(path, required=True)
+        flags["digest_of"] = check = partial(check_digest, required=True)
+        if not has_digest(path):
+            check(path)  # Fail before the work, not after it.
     try:
         owner = inherit_owner(data_dir, flags["wal_dir"])
         with owner, TERMINAL.counting("restore", in_bytes=True) as progress:
@@ -206,10 +209,8 @@ def convert(path: str, target: str) -> None:
     if is_etcd_file(path):
         fail(f"{path} is already in etcd's format, which both esker and etcd restore as it is")
     try:
-        with atomic_write(target) as part:
-            with TERMINAL.counting("convert", in_bytes=True) as progress:
-                to_etcd(path, part, progress.advance)
-            append_digest(part)
+        with atomic_write(target) as part, TERMINAL.counting("convert", in_bytes=True) as progress:
+            to_etcd(path, part, progress.advance)
     except (ConversionError, OSError) as error:
         fail(str(error))
     click.echo(f"Converted {path} to {target}, an etcd snapshot")

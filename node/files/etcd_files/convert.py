@@ -1,7 +1,6 @@
 """Converts snapshot files between etcd's format and esker's.
 
-Both directions stream, so memory use does not depend on the file's size. The output has no digest
-until `append_digest` adds it.
+Both directions stream, so memory use does not depend on the file's size.
 """
 
 from __future__ import annotations
@@ -9,19 +8,21 @@ from __future__ import annotations
 import hashlib
 import os
 import struct
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import contextmanager
-from typing import BinaryIO
+from io import BytesIO
 
 import lmdb
 import msgspec
 
+from esker.bbolt.layout import ELEMENT_BYTES
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
-from esker.bbolt.writer import BboltWriter
+from esker.bbolt.writer import PAGE_SIZE, BboltWriter, pages_for
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, NewerFormat
-from esker.mvcc.lmdb.files import batches, read_file, write_file
+from esker.mvcc.lmdb.files import DatabaseFile, batches, read_file, write_file
 from esker.mvcc.restore import IndexRestore
+from esker.mvcc.revision import ROW_KEY_BYTES
 from esker.node.apply.requests import NAME_BYTES_MAX
 from esker.node.apply.schema import AUTH_ROLES, AUTH_USERS, TABLES
 from esker.node.files.etcd_files.rows import (
@@ -34,6 +35,7 @@ from esker.node.files.etcd_files.rows import (
 )
 
 HEAD_BYTES = 512
+PIECE_BYTES = 512 << 10
 
 Advance = Callable[[int, int], None]
 """Progress callback: (bytes converted since the last call, upper bound on the bytes left)."""
@@ -135,13 +137,14 @@ def _translated(opened: BboltFile, table: str) -> Iterator[Row]:
 
 
 def to_etcd(source: str, target: str, advance: Advance) -> None:
-    """Convert the esker snapshot `source` into a new, synced file in etcd's format.
+    """Convert the esker database `source` into a new, synced snapshot in etcd's format.
 
     Raises ConversionError if `source` is damaged.
     """
     with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         try:
-            write_etcd_file(source, file, advance)
+            for piece, left in etcd_snapshot(source):
+                advance(file.write(piece), left)
         except (CorruptionError, NewerFormat) as error:
             raise ConversionError(str(error)) from error
         except msgspec.DecodeError as error:
@@ -150,28 +153,57 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
         os.fsync(file.fileno())
 
 
-def write_etcd_file(source: str, file: BinaryIO, advance: Advance, head: bytes = b"") -> None:
-    """Write the esker database `source` to the empty, seekable `file` in etcd's format.
+def etcd_snapshot(source: str, head: bytes = b"") -> Generator[tuple[bytes, int], None, None]:
+    """Yield the esker database `source` in etcd's format, as (piece, bytes left). The last piece is
+    the SHA-256 of the others, and does not count as left.
 
     `head` is as for `read_file`. Raises CorruptionError, NewerFormat, DecodeError or OSError.
     """
-    left = os.path.getsize(source)
+    pages, file, digest = _pages_needed(source, head), BytesIO(), hashlib.sha256()
+    writer, left = BboltWriter(file, pages), pages * PAGE_SIZE
 
-    def stored(table: str) -> Iterator[Row]:
-        nonlocal left
-        for batch, done in batches(database.rows(table)):
-            yield from batch
-            left = max(left - done, 0)
-            advance(done, left)
+    def steps() -> Iterator[None]:
+        with read_file(source, head) as database:
+            for bucket, rows in _buckets(database):
+                for batch, _ in batches(rows, PIECE_BYTES):
+                    writer.add_rows(batch)
+                    yield
+                writer.add_bucket(bucket, ())
+        while writer.pad(PIECE_BYTES // PAGE_SIZE):
+            yield
+        writer.finish()
+        yield
 
+    for _ in steps():
+        if piece := file.getvalue():
+            file.seek(0)
+            file.truncate()
+            digest.update(piece)
+            left -= len(piece)
+            yield piece, left
+    yield digest.digest(), 0
+
+
+def _buckets(database: DatabaseFile) -> Iterator[tuple[bytes, Iterable[Row]]]:
     tables = {bucket: table for table, bucket in BUCKETS.items()}
-    writer = BboltWriter(file)
+    for bucket in sorted((*tables, *EMPTY_BUCKETS)):
+        table = tables.get(bucket)
+        rows = TO_ETCD[table](database.rows(table)) if table else ()
+        yield bucket, keep_revision(rows, database.meta) if table == KEY else rows
+
+
+def _pages_needed(source: str, head: bytes) -> int:
+    """Measure all tables but KEY, which would take too long. A row of that one needs at most two
+    bytes more in bbolt than in LMDB, and `keep_revision` may add a row.
+    """
     with read_file(source, head) as database:
-        for bucket in sorted((*tables, *EMPTY_BUCKETS)):
-            table = tables.get(bucket)
-            rows = TO_ETCD[table](stored(table)) if table else ()
-            writer.add_bucket(bucket, keep_revision(rows, database.meta) if table == KEY else rows)
-    writer.finish()
+        count, size = database.extent(KEY)
+        sizes = [
+            sum(ELEMENT_BYTES + len(key) + len(value) for key, value in rows)
+            for bucket, rows in _buckets(database)
+            if bucket != BUCKETS[KEY]
+        ]
+    return pages_for([*sizes, size + 2 * count + ELEMENT_BYTES + ROW_KEY_BYTES])
 
 
 def append_digest(path: str) -> None:

@@ -30,10 +30,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
-from google.protobuf.message import DecodeError
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.record import HEAD_BYTES, encode_put, encode_tombstone, message_of
+from esker.mvcc.record import message_of, row_of
 from esker.mvcc.revision import is_tombstone, main_of, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -65,7 +64,6 @@ from esker.node.apply.schema import (
     lease_id_of,
 )
 from esker.node.codec.protobuf_reader import reader
-from esker.protocol.codec.descriptors import protobuf_class
 from esker.protocol.codec.protobuf import writer
 from esker.protocol.fields import Uint64
 from esker.protocol.messages import ApiMessage, Member, Permission, QuotaAction, UserAddOptions
@@ -144,7 +142,6 @@ _REVISIONS = {
 _ENABLED, _REVISION = b"authEnabled", b"authRevision"
 
 _pack = msgspec.msgpack.Encoder().encode
-_read_kv, _parse_kv = reader(EtcdKeyValue), protobuf_class(EtcdKeyValue).FromString
 _read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
 _read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
 _read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
@@ -155,29 +152,12 @@ _read_quota, _write_quota = reader(PrefixQuotaRequest), writer(PrefixQuotaReques
 
 
 def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
-    for key, record in rows:
-        main = main_of(key)
-        if is_tombstone(key):
-            yield key, encode_tombstone(_read_kv(record).key)
-        elif record:
-            # An empty row only raises the revision (`with_revision`), as the compaction mark does
-            # too. As a put, it would create the same key again with every bump.
-            yield key, _put_from_etcd(record, main)
-
-
-def _put_from_etcd(record: bytes, main: int) -> bytes:
-    # A record that encodes to the same bytes again needs none of `_read_kv`'s checks, which take a
-    # third of the conversion's time.
-    try:
-        kv = _parse_kv(record)
-    except DecodeError:
-        pass
-    else:
-        row = encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
-        if row[HEAD_BYTES:] == record:
-            return row
-    kv = _read_kv(record)
-    return encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
+    for key, message in rows:
+        row = row_of(key, message)
+        # An empty row only raises the revision (`with_revision`), as the compaction mark does too.
+        # As a put, it would create the same key again with every bump.
+        if message or is_tombstone(key):
+            yield key, row
 
 
 def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:

@@ -84,7 +84,7 @@ def test_pages_that_refer_to_each_other() -> None:
     for place, number, reason in [
         (0, root, f"page {root}: it is one of its own children"),
         (1, 5000, "page 5000: another page refers to it, but it does not exist"),
-        (2, 4, "page 4: its keys belong before another page"),
+        (2, 3, "page 3: its keys belong before another page"),
     ]:
         with pytest.raises(DamagedFile, match=reason):
             rows(changed(data, child + place * 16, struct.pack("<Q", number)))

@@ -6,9 +6,9 @@ from io import BytesIO
 
 import pytest
 
-from esker.bbolt.layout import BRANCH, FREELIST, LEAF, META
+from esker.bbolt.layout import BRANCH, LEAF
 from esker.bbolt.reader import BboltFile
-from esker.bbolt.writer import BboltWriter
+from esker.bbolt.writer import BboltWriter, pages_for
 
 Rows = list[tuple[bytes, bytes]]
 
@@ -45,11 +45,29 @@ def test_rows_round_trip(rows: Rows) -> None:
 def test_a_branch_has_two_children(rows: Rows) -> None:
     """bbolt panics when it deletes from a branch with only one."""
     file = write(b=rows)
-    number, kinds = 3, []
+    number = 2
     while number < file.page_count:
         page = file.page(number)
         assert page.kind in (BRANCH, LEAF)
         assert page.kind == LEAF or page.elements > 1
-        kinds.append(page.kind)
         number += len(page.data) // file.page_size
-    assert not {META, FREELIST} & set(kinds)
+
+
+LONG_LEAVES: dict[str, Rows] = {
+    "tiny rows": [(number.to_bytes(3), b"") for number in range(100_000)],
+    "half a leaf each": [(b"%03d" % number + b"k" * 500, bytes(1 << 18)) for number in range(70)],
+    "short and long": [(b"%03d" % number, bytes(number % 2 << 19)) for number in range(60)],
+}
+
+
+@pytest.mark.parametrize("name", ["empty", "large values", "three levels", *LONG_LEAVES])
+def test_a_file_of_known_size_is_written_without_seeking(name: str) -> None:
+    rows, file = (TREES | LONG_LEAVES)[name], BytesIO()
+    file.seek = None
+    pages = pages_for([sum(16 + len(key) + len(value) for key, value in rows)])
+    writer = BboltWriter(file, pages)
+    writer.add_rows(rows[:5])
+    writer.add_bucket(b"b", rows[5:])
+    writer.finish()
+    assert len(file.getvalue()) == pages * 4096
+    assert list(BboltFile(file.getvalue()).rows(b"b")) == rows

@@ -7,14 +7,13 @@ consensus, apply module, and a store over a backend in memory.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 from collections import deque
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from importlib import import_module
-from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, BinaryIO, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from esker.mvcc.backend import BackendSize
 from esker.node.api.log_messages import AuthTokenRequest
@@ -163,18 +162,20 @@ class LoneMember:
         """Give the cluster a member list. Without this, it is empty."""
         self.parts.replica.applier.members.bootstrap(members)
 
-    def set_snapshot(self, directory: Path, data: bytes) -> BinaryIO:
-        """Make `data` the next snapshot. Returns the file, which the member must close."""
-        (directory / "snapshot").write_bytes(data)
-        file = (directory / "snapshot").open("rb")
+    def set_snapshot(self, data: bytes) -> asyncio.Event:
+        """Make `data` the next snapshot. The event is set once the member has closed it."""
+        closed = asyncio.Event()
 
-        @asynccontextmanager
-        async def open_snapshot() -> AsyncIterator[BinaryIO]:
-            with file:
-                yield file
+        async def snapshot() -> AsyncIterator[tuple[bytes, int]]:
+            try:
+                yield data[:40_000], len(data[40_000:])
+                yield data[40_000:], 0
+                yield hashlib.sha256(data).digest(), 0
+            finally:
+                closed.set()
 
-        self.parts.database.open_snapshot = open_snapshot
-        return file
+        self.parts.database.snapshot = snapshot
+        return closed
 
     async def start(self) -> None:
         (self.address,) = await self.client_port.start(["http://127.0.0.1:0"])

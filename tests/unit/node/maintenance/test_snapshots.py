@@ -1,13 +1,13 @@
-"""Preparing a snapshot leaves no file and no process behind, however it ends."""
+"""A snapshot is converted while it is read, and releases the database however it ends."""
 
 from __future__ import annotations
 
 import asyncio
-import os
+import hashlib
 import shutil
-import sys
 import threading
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,15 +18,11 @@ from esker.mvcc.errors import CorruptionError
 from esker.mvcc.store import Store
 from esker.node.maintenance import snapshots
 from esker.node.maintenance.snapshots import SNAPSHOTS_MAX, Snapshots
+from esker.node.runtime.callbacks import wait_for_callback
 from esker.protocol.errors import CopyFailed, TooManyRequests
-from tests.cluster.processes import children, unnamed_files
 from tests.unit.mvcc.backends import on_loop
 from tests.unit.mvcc.stores import put
-
-pytestmark = [
-    pytest.mark.gate,
-    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
-]
+from tests.unit.waiting import until
 
 VALUE = b"a value that is easy to find"
 
@@ -40,7 +36,8 @@ class Rig:
         self.fatal: list[Exception] = []
         self._loop = asyncio.get_running_loop()
         self.backend = on_loop(path, on_fatal=self.fatal.append, hit=self._hit)
-        put(Store(self.backend), b"key", value=VALUE)
+        self.store = Store(self.backend)
+        put(self.store, b"key", value=VALUE)
         self.backend.end_entries(1, 1)
         self.snapshots = Snapshots(self.backend)
 
@@ -50,18 +47,20 @@ class Rig:
             assert self.may_copy.wait(10), "the test did not let the copy continue"
 
     async def download(self) -> bytes:
-        async with self.snapshots.open() as file:
-            return file.read()
+        return b"".join([piece async for piece, _ in self.snapshots.read()])
+
+    def fill(self, count: int, size: int) -> None:
+        for number in range(count):
+            put(self.store, b"%d" % number, value=bytes(size))
+        self.backend.end_entries(self.store.current_rev, 1)
 
 
 @pytest.fixture
 async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
-    rig, others = Rig(tmp_path), children(os.getpid())
+    rig = Rig(tmp_path)
     yield rig
+    assert not rig.backend.info().readers
     rig.backend.close()
-    assert sorted(os.listdir(tmp_path)) == ["00000001", "CURRENT"]
-    assert not unnamed_files(os.getpid(), tmp_path)
-    assert children(os.getpid()) <= others
 
 
 async def test_a_snapshot_has_the_writes_that_were_not_committed_yet(rig: Rig) -> None:
@@ -71,46 +70,46 @@ async def test_a_snapshot_has_the_writes_that_were_not_committed_yet(rig: Rig) -
 
 async def test_an_abandoned_copy_counts_until_its_thread_ends(rig: Rig) -> None:
     rig.may_copy.clear()
-    first, *queued = (asyncio.create_task(rig.download()) for _ in range(SNAPSHOTS_MAX))
+    first = asyncio.create_task(rig.download())
     await rig.copying.wait()
+    others = [asyncio.create_task(rig.download()) for _ in range(SNAPSHOTS_MAX - 1)]
     for _ in range(2):
         first.cancel()
         await asyncio.sleep(0)
     with pytest.raises(TooManyRequests):
         await rig.download()
-    for task in queued:
-        task.cancel()
-    await asyncio.wait(queued)
     assert not first.done()
     rig.may_copy.set()
-    await asyncio.wait([first])
+    await asyncio.wait([first, *others])
     assert first.cancelled()
     assert VALUE in await rig.download()
 
 
-async def test_a_disconnect_ends_the_converter(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshots, "_CONVERTER", ("sh", "-c", "exec sleep 600"))
-    others = children(os.getpid())
-    download = asyncio.create_task(rig.download())
-    while children(os.getpid()) <= others:  # noqa: ASYNC110 - nothing announces the process
-        await asyncio.sleep(0.01)
-    download.cancel()
-    await asyncio.wait([download])
-    assert download.cancelled()
+async def test_the_first_piece_comes_before_the_rows_are_read(rig: Rig) -> None:
+    rig.fill(40, 100_000)
+    async with aclosing(rig.snapshots.read()) as pieces:
+        first, left = await anext(pieces)
+        assert len(first) < 2 << 20 < left
+        rig.fill(40, 1)
+        await wait_for_callback(rig.backend.force_commit)
+        rest = b"".join([piece async for piece, _ in pieces])
+    assert len(rest) == left + 32
+    assert hashlib.sha256(first + rest[:-32]).digest() == rest[-32:]
+    assert len(list(BboltFile(first + rest).rows(b"key"))) == 41
 
 
-async def test_a_snapshot_may_not_fill_the_disk(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_download_may_not_fill_the_disk(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
-    with pytest.raises(CopyFailed, match=r"a snapshot needs 134 MB of free space"):
-        await rig.download()
-
-
-async def test_a_write_error_reaches_the_client(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    limited = ("sh", "-c", 'ulimit -f 8; exec "$@"', "sh", *snapshots._CONVERTER)
-    monkeypatch.setattr(snapshots, "_CONVERTER", limited)
-    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
-    with pytest.raises(CopyFailed, match="cannot convert the snapshot: File too large"):
-        await rig.download()
+    monkeypatch.setattr(snapshots, "GROWTH_FREE_BYTES", 50_000)
+    assert VALUE in await rig.download()
+    pieces = rig.snapshots.read()
+    await anext(pieces)
+    rig.fill(1, 100_000)
+    await wait_for_callback(rig.backend.force_commit)
+    with pytest.raises(CopyFailed, match="too slow"):
+        await anext(pieces)
     assert not rig.fatal
 
 
@@ -121,4 +120,5 @@ async def test_a_damaged_row_is_not_sent_and_stops_the_member(rig: Rig) -> None:
         file.write(b"A")
     with pytest.raises(CopyFailed, match="does not match its checksum"):
         await rig.download()
+    await until(lambda: rig.fatal)
     assert [type(error) for error in rig.fatal] == [CorruptionError]

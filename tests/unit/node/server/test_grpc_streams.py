@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -120,18 +119,18 @@ async def test_a_malformed_message_ends_its_stream(wire: Wire) -> None:
 # -- other streams
 
 
-async def test_an_unread_snapshot_times_out(member: LoneMember, tmp_path: Path) -> None:
+async def test_an_unread_snapshot_times_out(member: LoneMember) -> None:
     wire = Wire(member, PREFACE + settings(INITIAL_WINDOW_SIZE=9))
-    file = member.set_snapshot(tmp_path, bytes(1 << 20))
+    closed = member.set_snapshot(bytes(1 << 20))
     wire.send(begin(1, SNAPSHOT_PATH), data(1, m.EmptyMessage(), END_STREAM))
     await until(lambda: member.parts.budget.data)
     await wire.read()
     wire.sweep(0)
     wire.sweep(59)
-    assert not file.closed
+    assert not closed.is_set()
     wire.sweep(61)
     assert [each[1:3] for each in await wire.read()] == [(1, "CANCEL")]
-    assert file.closed
+    await until(closed.is_set)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,6 @@ import ssl
 from base64 import b64decode
 from contextlib import ExitStack
 from itertools import product
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -120,9 +119,9 @@ async def test_bodies_beyond_the_limit(client: Client) -> None:
     assert response.status == 429
 
 
-async def test_snapshot_stream(client: Client, tmp_path: Path) -> None:
+async def test_snapshot_stream(client: Client) -> None:
     data = bytes(range(256)) * 300
-    file = client.member.set_snapshot(tmp_path, data)
+    closed = client.member.set_snapshot(data)
     (response,) = await client.ask(post("/v3/maintenance/snapshot", {}))
     assert response.status == 200
     assert response.body.endswith(b"\n")
@@ -136,7 +135,7 @@ async def test_snapshot_stream(client: Client, tmp_path: Path) -> None:
         left -= len(blob)
         assert int(message.get("remaining_bytes", 0)) == left
     assert left == 0
-    assert file.closed
+    assert closed.is_set()
 
 
 async def test_stop_does_not_wait_forever(client: Client) -> None:
