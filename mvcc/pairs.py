@@ -6,9 +6,7 @@ therefore copied and never decoded. JSON, sorting and filters iterate over it, w
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from itertools import accumulate
 from typing import overload
 
 from esker.mvcc.record import decode_put, encode_put
@@ -80,18 +78,15 @@ class StoredPairs(Sequence[KeyValue]):
 Pairs = list[KeyValue] | StoredPairs
 
 
-def sizes_of(kvs: Sequence[KeyValue]) -> list[int]:
-    """Return the approximate size of each pair in bytes, not counting PAIR_BYTES."""
-    if type(kvs) is StoredPairs:
-        return [len(row) for row in kvs.rows]
-    return [len(kv.key) + len(kv.value) for kv in kvs]
-
-
 def bytes_of(kvs: Sequence[KeyValue]) -> int:
     """Estimate the memory that these pairs use."""
     size = PAIR_BYTES * len(kvs)
-    for each in sizes_of(kvs):
-        size += each
+    if type(kvs) is StoredPairs:
+        for row in kvs.rows:
+            size += len(row)
+    else:
+        for kv in kvs:
+            size += len(kv.key) + len(kv.value)
     return size
 
 
@@ -100,12 +95,11 @@ def kv_slices(kvs: Pairs) -> Iterator[Pairs]:
     at the end would block the event loop too.
     """
     kvs.reverse()
+    count = keys_in_slice()
     while kvs:
-        batch = kvs[: -keys_in_slice() - 1 : -1]
-        del kvs[-len(batch) :]
-        offsets = list(accumulate(sizes_of(batch), initial=0))
-        start = 0
-        while start < len(batch):
-            end = bisect_left(offsets, offsets[start] + SLICE_BYTES, start + 1)
-            yield batch[start:end]
-            start = end
+        batch = kvs[: -count - 1 : -1]
+        size = bytes_of(batch)
+        count = max(1, len(batch) * SLICE_BYTES // size)
+        if len(batch) == 1 or size <= 2 * SLICE_BYTES:
+            del kvs[-len(batch) :]
+            yield batch

@@ -19,7 +19,7 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-from librt.strings import BytesWriter, write_i64_be, write_u32_be
+from librt.strings import BytesWriter, read_i64_be, read_u32_be, write_i64_be, write_u32_be
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.revision import is_tombstone, main_of
@@ -101,9 +101,10 @@ def decode_head(row: bytes) -> tuple[int, int, int, bytes]:
     (2, 1, 7, b'key')
     """
     if len(row) >= HEAD_BYTES:
-        create_revision, version, lease, start, end, gap, tail = unpack_head(row)
-        if HEAD_BYTES <= start <= end <= len(row) - gap - tail:
-            return create_revision, version, lease, row[start:end]
+        start: int = row[24]
+        end: int = read_u32_be(row, 25)
+        if HEAD_BYTES <= start <= end <= len(row) - row[_GAP_AT] - row[_GAP_AT + 1]:
+            return read_i64_be(row, 0), read_i64_be(row, 8), read_i64_be(row, 16), row[start:end]
     raise _invalid("put", row)
 
 

@@ -71,7 +71,7 @@ def decode_row_key(key: bytes) -> Revision:
 
 def main_of(key: bytes) -> int:
     """Like `decode_row_key`, for only the transaction."""
-    if key[ROW_KEY_BYTES:] in (b"", TOMBSTONE_MARK) and len(key) >= ROW_KEY_BYTES:
+    if len(key) == ROW_KEY_BYTES or key[ROW_KEY_BYTES:] == TOMBSTONE_MARK:
         main: int = read_i64_be(key, 0)
         if key[MARK_AT] == _MARK and main >= 0 and sub_of(key) >= 0:
             return main

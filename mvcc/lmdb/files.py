@@ -10,6 +10,7 @@ import os
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -152,22 +153,31 @@ def write_file(
     `source_bytes` is the size of the file that they come from. `advance` gets the bytes of each
     transaction. Raises lmdb.Error, for example if the disk is full.
     """
-    with lmdb.open(
-        path,
-        map_size=4 * source_bytes + SPARE_BYTES,
-        subdir=False,
-        mode=0o600,
-        lock=False,
-        sync=False,
-        max_dbs=TABLES_MAX,
-        **ENGINE,
-    ) as env:
+    with (
+        lmdb.open(
+            path,
+            map_size=4 * source_bytes + SPARE_BYTES,
+            subdir=False,
+            mode=0o600,
+            lock=False,
+            sync=False,
+            max_dbs=TABLES_MAX,
+            **ENGINE,
+        ) as env,
+        open(path, "rb") as file,
+        ThreadPoolExecutor(1) as thread,
+    ):
         handles = Tables(env, tables)
+        syncing = thread.submit(os.fsync, file)
         for table in tables:
             for batch, size in batches(rows(table)):
                 with handles.transaction() as txn:
                     txn.write(table, dict(batch))
                 advance(size)
+                if syncing.done():  # The disk works meanwhile, instead of at the end.
+                    syncing.result()
+                    syncing = thread.submit(os.fsync, file)
+        syncing.result()
         env.sync(True)
 
 

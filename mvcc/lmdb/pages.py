@@ -1,8 +1,8 @@
 """Reads an LMDB file without LMDB, checking every page on the way.
 
 LMDB trusts its memory-mapped file, so a damaged page can kill the process with SIGSEGV, SIGBUS or
-SIGABRT. This reader raises CorruptionError instead. It knows the part of LMDB 0.9's 64-bit format
-that esker uses:
+SIGABRT. This reader raises CorruptionError instead. It knows the part of LMDB 0.9's 64-bit,
+little-endian format that esker uses:
 
     pages 0, 1    meta pages. The one with the higher transaction ID has the roots of two B+trees:
                   the free list, and the directory, whose rows are the roots of the tables.
@@ -19,18 +19,21 @@ from __future__ import annotations
 import errno
 import os
 import struct
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final, NamedTuple
+
+from librt.strings import read_i64_le, read_u16_le, read_u32_le
 
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.overlay import Row
 
 _MAGIC, _VERSION = 0xBEEFC0DE, 1
-_BRANCH, _LEAF, _OVERFLOW, _META = 1, 2, 4, 8
-_BIG_VALUE, _TABLE = 1, 2
+_BRANCH: Final = 1
+_LEAF: Final = 2
+_OVERFLOW: Final = 4
+_META, _BIG_VALUE, _TABLE = 8, 1, 2
 _INTEGER_KEYS, _SINGLE_FILE = 0x8, 0x4000
 _NO_PAGE: Final = (1 << 64) - 1
 _META_PAGES: Final = 2
@@ -38,13 +41,12 @@ _DEPTH_MAX: Final = 32
 _UNWRITTEN_BYTES_MAX: Final = 1 << 30
 _PAGE_SIZES: Final = [1 << bits for bits in range(9, 17)]
 
-_HEADER: Final = struct.Struct("=Q2xHHH")
+_HEADER_BYTES: Final = 16
+_NODE_BYTES: Final = 8
 _OVERFLOW_HEADER: Final = struct.Struct("=Q2xHI")
-_NODE: Final = struct.Struct("=IHH")
 _TREE: Final = struct.Struct("=IHHQQQQQ")
 _META_PAGE: Final = struct.Struct("=Q2xH4xII16x48s48sQQ")
 _NUMBER: Final = struct.Struct("=Q")
-_unpack_node: Final[Callable[[bytes, int], tuple[int, int, int]]] = _NODE.unpack_from
 
 _READ_BYTES: Final = 64 << 10
 """Each read releases the GIL. With one read per page, a busy event loop would starve this thread;
@@ -148,7 +150,7 @@ class PageFile:
         """Yield a tree's rows. Integer keys are made big-endian, so that they compare as bytes."""
         if tree.flags != tree_flags or tree.depth > _DEPTH_MAX:
             raise CorruptionError(f"the tree at page {tree.root} has an invalid record")
-        counts: Counter[int] = Counter()
+        counts = [0] * (_OVERFLOW + 1)  # Pages, by kind.
         rows, last, floor = 0, b"", b""
         # A stack of (page, its height above the leaves, the lowest key that it may have).
         pending = [] if tree.root == _NO_PAGE else [(tree.root, tree.depth - 1, b"")]
@@ -169,7 +171,7 @@ class PageFile:
             batch: list[Row] = []
             batch_bytes = 0
             for offset in offsets:
-                size, flags, key_size = _unpack_node(page, offset)
+                size, flags, key_size = _node(page, offset)
                 start = offset + 8 + key_size
                 key = page[offset + 8 : start]
                 if flags == node_flags and start + size <= len(page):
@@ -193,37 +195,44 @@ class PageFile:
         if found != tree[3:7] or bool(rows) != bool(tree.depth):
             raise CorruptionError(f"the tree at page {tree.root} does not match its record")
 
-    def _page(self, number: int, kind: int) -> tuple[bytes, tuple[int, ...]]:
+    def _page(self, number: int, kind: int) -> tuple[bytes, list[int]]:
         """Return a branch or leaf page, and the offsets of its nodes."""
         self._claim(number, 1)
         page = self._read(number * self._page_bytes, self._page_bytes)
-        own_number, flags, lower, upper = _HEADER.unpack_from(page)
-        count, odd = divmod(lower - _HEADER.size, 2)
-        if (own_number, flags) == (number, kind) and count > 0 and not odd and lower <= upper:
-            offsets = struct.unpack_from(f"={count}H", page, 16) if upper < len(page) else (0,)
+        lower: int = read_u16_le(page, 12)
+        upper: int = read_u16_le(page, 14)
+        is_own = read_i64_le(page, 0) == number and read_u16_le(page, 10) == kind
+        if is_own and _HEADER_BYTES < lower <= upper < len(page) and lower % 2 == 0:
+            offsets: list[int] = []
+            lowest, highest = len(page), 0
+            for at in range(_HEADER_BYTES, lower, 2):
+                offset: int = read_u16_le(page, at)
+                offsets.append(offset)
+                lowest, highest = min(lowest, offset), max(highest, offset)
             # LMDB puts the next node just below `upper`.
-            if min(offsets) == upper and max(offsets) + _NODE.size <= len(page):
+            if lowest == upper and highest + _NODE_BYTES <= len(page):
                 return page, offsets
         raise CorruptionError(f"page {number} has an invalid header")
 
-    def _big_value(self, number: int, size: int, counts: Counter[int]) -> bytes:
+    def _big_value(self, number: int, size: int, counts: list[int]) -> bytes:
         self._claim(number, 1)
         offset = number * self._page_bytes
-        own_number, flags, pages = _OVERFLOW_HEADER.unpack(self._read(offset, _HEADER.size))
-        fits = _HEADER.size + size <= pages * self._page_bytes
+        own_number, flags, pages = _OVERFLOW_HEADER.unpack(self._read(offset, _HEADER_BYTES))
+        fits = _HEADER_BYTES + size <= pages * self._page_bytes
         if (own_number, flags) != (number, _OVERFLOW) or not fits:
             raise CorruptionError(f"page {number} has an invalid header")
         self._claim(number + 1, pages - 1)
         counts[_OVERFLOW] += pages
-        return self._read(offset + _HEADER.size, size)
+        return self._read(offset + _HEADER_BYTES, size)
 
     def _claim(self, first: int, count: int) -> None:
         end = first + count
         if end > len(self._used):
             raise CorruptionError(f"page {end - 1} is beyond the end of the database")
-        if self._used.find(1, first, end) >= 0:
-            raise CorruptionError(f"page {first} is used twice")
-        self._used[first:end] = b"\1" * count
+        for number in range(first, end):
+            if self._used[number]:
+                raise CorruptionError(f"page {first} is used twice")
+            self._used[number] = 1
 
     def _read(self, offset: int, size: int) -> bytes:
         if size > _READ_BYTES:
@@ -288,11 +297,15 @@ def _truncated(fd: int, needed: int) -> CorruptionError:
     return CorruptionError(f"it has {size} bytes, but its last commit needs at least {needed}")
 
 
-def _children(page: bytes, offsets: tuple[int, ...]) -> list[tuple[int, bytes]]:
+def _node(page: bytes, offset: int) -> tuple[int, int, int]:
+    return read_u32_le(page, offset), read_u16_le(page, offset + 4), read_u16_le(page, offset + 6)
+
+
+def _children(page: bytes, offsets: list[int]) -> list[tuple[int, bytes]]:
     """Return a branch's (child page, lowest key). The first child has its parent's bound."""
     children: list[tuple[int, bytes]] = []
     for offset in offsets:
-        low, high, key_size = _unpack_node(page, offset)
+        low, high, key_size = _node(page, offset)
         key = page[offset + 8 : offset + 8 + key_size]
         if len(key) != key_size or (children and not key):
             raise CorruptionError(f"page {_NUMBER.unpack_from(page)[0]} has an invalid key")

@@ -45,16 +45,12 @@ class CommittedRows:
 
     def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         try:
-            with self._txn.cursor(self.generation.tables[table]) as cursor:
-                rows: list[Row] = cursor.getmulti(keys)
+            # For keys in random order, a cursor's `getmulti` takes twice as long.
+            get, handle = self._txn.get, self.generation.tables[table]
             found: list[bytes | None] = []
-            at = 0
-            for key in keys:  # LMDB leaves out the missing rows.
-                if at < len(rows) and rows[at][0] == key:
-                    found.append(unseal(table, key, rows[at][1]))
-                    at += 1
-                else:
-                    found.append(None)
+            for key in keys:
+                stored = get(key, None, handle)
+                found.append(None if stored is None else unseal(table, key, stored))
             return found
         except (lmdb.Error, CorruptionError) as error:
             raise self._failed(error, self.generation) from error

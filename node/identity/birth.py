@@ -9,12 +9,11 @@ import asyncio
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from dataclasses import replace
 
 import msgspec
 
-from esker.mvcc.backend import META
+from esker.mvcc.backend import META, Backend
 from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Past, first_members, new_id
 from esker.node.files.bootstrap import (
@@ -27,13 +26,18 @@ from esker.node.files.bootstrap import (
 from esker.node.files.restore import bumped
 from esker.node.identity.decide import Decision, Row, has_data
 from esker.node.identity.description import Order
-from esker.node.identity.directory import DataDirectory, staged_paths
+from esker.node.identity.directory import DataDirectory, Loaded, staged_paths
 from esker.node.identity.facts import Cause, Condition, Flags, Seal
+from esker.node.runtime.callbacks import wait_until_true
 from esker.protocol.messages import QuotaAction, QuotaRequest
 from esker.raft.core.types import Entry, EntryType, Snapshot
 from esker.raft.driver.state_machine import CommittedEntry
+from esker.raft.wal.replay import WalState
 
 log = logging.getLogger("esker.bootstrap")
+
+_COMMIT_SECONDS = 60.0
+"""A commit that fails is never reported as done."""
 
 
 async def found(
@@ -44,8 +48,11 @@ async def found(
 ) -> None:
     """Give `origin` to restored files, or else write the initial state of the `listed` members."""
     if directory.found.condition is Condition.RESTORED:
-        await _give_origin(directory, origin)
-        await directory.load(await reopen_data(directory.config, directory.opener))
+        # Stay open: loading the database again would double the time until the member serves.
+        stored = asyncio.Event()
+        (await _give_origin(directory, origin)).force_commit(stored.set)
+        if not await wait_until_true(stored.is_set, _COMMIT_SECONDS):
+            raise BootstrapError(f"cannot write to the database in {directory.paths.backend}")
         return
     directory.lock()
     config = replace(directory.config, initial_cluster=listed)
@@ -167,7 +174,11 @@ async def _begin_alone(
             extra={"member": f"{own.member:x}", "removed": removed, "revision": revision},
         )
 
-    await _give_origin(directory, order.origin, entries, go_alone)
+    backend = await _give_origin(directory, order.origin, entries, go_alone)
+    directory.loaded = None
+    opened.wal.close()
+    backend.close()  # This commits and syncs.
+    directory.opener.hit("recovery.before_unseal")
 
 
 def _without_change(entry: Entry) -> Entry:
@@ -180,25 +191,24 @@ async def _give_origin(
     origin: int,
     entries: Sequence[Entry] = (),
     change: Callable[[], None] = lambda: None,
-) -> None:
-    """Apply the log's last `entries`, store `change()` together with the origin, and close.
+) -> Backend:
+    """Apply the log's last `entries`, and write `change()` together with the origin.
 
-    The WAL gets the origin first, in a snapshot marker. The birth is complete with the database.
+    The WAL gets the origin first, in a snapshot marker. The birth is complete once the caller has
+    committed the backend.
     """
     assert directory.loaded is not None
-    (opened, replica), directory.loaded = directory.loaded, None
-    backend, applier, hit = opened.backend, replica.applier, directory.opener.hit
-    with closing(opened.wal):
-        index, term = backend.applied()
-        context = applier.lineage.encode_context(index, origin)
-        hard_state = opened.wal_state.hard_state
-        opened.wal.append(
-            hard_state._replace(commit=max(hard_state.commit, index + len(entries))),
-            [],
-            Snapshot(index, term, applier.members.conf_state, context),
-            sync=True,
-        )
-    hit("recovery.after_wal")
+    opened, replica = directory.loaded
+    backend, applier = opened.backend, replica.applier
+    index, term = backend.applied()
+    context = applier.lineage.encode_context(index, origin)
+    marker = Snapshot(index, term, applier.members.conf_state, context)
+    hard_state = opened.wal_state.hard_state
+    hard_state = hard_state._replace(commit=max(hard_state.commit, index + len(entries)))
+    opened.wal.append(hard_state, [], marker, sync=True)
+    wal_state = WalState(opened.wal_state.metadata, hard_state, marker, [*entries])
+    directory.loaded = Loaded(opened._replace(wal_state=wal_state), replica)
+    directory.opener.hit("recovery.after_wal")
     pending = [CommittedEntry(each.index, each.term, each.data, None) for each in entries]
     while pending:
         del pending[: replica.apply(pending)]
@@ -208,8 +218,7 @@ async def _give_origin(
     change()
     applier.members.put_origin(origin)
     backend.end_entries(index, term)
-    backend.close()  # This commits and syncs.
-    hit("recovery.before_unseal")
+    return backend
 
 
 class Switch:

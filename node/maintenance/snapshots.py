@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable
-from contextlib import ExitStack, closing, suppress
-from typing import TypeVar
+from collections.abc import AsyncGenerator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, closing
+from functools import partial
+from typing import Any
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
@@ -25,15 +27,14 @@ SNAPSHOTS_MAX = 4
 GROWTH_FREE_BYTES = 16 << 20
 """A download fails once the file has grown by more than this, and by more than it still can."""
 
-T = TypeVar("T")
-
 
 class Snapshots:
     """`_count` is the number of downloads that have not ended."""
 
     def __init__(self, backend: LmdbBackend) -> None:
         self._backend = backend
-        self._converting = asyncio.Lock()
+        thread = ThreadPoolExecutor(1, "snapshot")  # All downloads together take at most one core.
+        self._submit = partial(asyncio.get_running_loop().run_in_executor, thread)
         self._count = 0
 
     async def read(self) -> AsyncGenerator[tuple[bytes, int], None]:
@@ -46,19 +47,21 @@ class Snapshots:
         self._count += 1
         try:
             await wait_for_callback(self._backend.force_commit)
-            with ExitStack() as stack:
-                copy = await _in_thread(
-                    lambda: stack.enter_context(closing(self._backend.open_copy()))
+            async with AsyncExitStack() as stack:
+                files = stack.enter_context(ExitStack())
+                # The files may be closed only after the thread has finished with them.
+                stack.push_async_callback(lambda: _finish(working))
+                working: asyncio.Future[Any] = self._submit(
+                    lambda: files.enter_context(closing(self._backend.open_copy()))
                 )
-                pieces = stack.enter_context(closing(etcd_snapshot(copy.path, copy.head)))
+                copy = await asyncio.shield(working)
+                pieces = files.enter_context(closing(etcd_snapshot(copy.path, copy.head)))
                 size = self._backend.size().size
-                while True:
-                    self._check_growth(self._backend.size().size - size)
-                    async with self._converting:  # Together, they take at most one core.
-                        piece = await _in_thread(lambda: next(pieces, None))
-                    if piece is None:
-                        break
+                working = self._submit(next, pieces, None)
+                while piece := await asyncio.shield(working):
+                    working = self._submit(next, pieces, None)  # It is converted during the send.
                     yield piece
+                    self._check_growth(self._backend.size().size - size)
         except (OSError, BackendFailed, CorruptionError) as error:
             if isinstance(error, CorruptionError):
                 self._backend.damaged(error.reason)
@@ -73,17 +76,14 @@ class Snapshots:
             raise OSError("the download is too slow: the database would fill the member's disk")
 
 
-async def _in_thread(work: Callable[[], T]) -> T:
-    """Run `work` in a thread, and delay a cancellation until it ends. Otherwise the caller would
-    clean up while the thread is still opening or using a file.
-    """
-    future = asyncio.get_running_loop().run_in_executor(None, work)
-    try:
-        return await asyncio.shield(future)
-    except asyncio.CancelledError:
-        while not future.done():
-            with suppress(asyncio.CancelledError):
-                await asyncio.wait([future])
-        if error := future.exception():
-            log.warning("failed to copy the database", extra={"error": str(error)})
-        raise
+async def _finish(future: asyncio.Future[Any]) -> None:
+    """Wait for `future` even if canceled, and discard its outcome."""
+    canceled = None
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            canceled = error
+    future.exception()
+    if canceled:
+        raise canceled

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from esker.raft import codec
 from esker.raft.core.types import HardState
@@ -12,6 +13,8 @@ from esker.raft.wal.replay import HEAD_KINDS
 
 _ZEROS = bytes(512 << 10)
 """One step of `zero_ahead`. An append that arrives during a step has to wait for it."""
+AHEAD_BYTES: Final = 2 << 20
+"""How far the zeros stay ahead. A whole segment at once would keep the disk busy for a second."""
 
 
 class SegmentFile:
@@ -79,13 +82,13 @@ class SegmentFile:
         self.synced = True
 
     def zero_ahead(self) -> bool:
-        """Zero part of the preallocated space. Return False if none is left.
+        """Zero part of the preallocated space. Return False if enough is zeroed.
 
         Once synced, the zeros make later fsyncs about a third faster, because the file system no
         longer has to record newly initialized blocks.
         """
         start = max(self._zeroed, self.position)
-        if start >= self.size:
+        if start >= min(self.size, self.position + AHEAD_BYTES):
             return False
         self._zeroed = min(self.size, start + len(_ZEROS))
         self._file.write_at(start, _ZEROS[: self._zeroed - start])

@@ -3,7 +3,8 @@
     ETCD_BIN=DIRECTORY python -m tests.bench [PATTERN] [OPTIONS]
 
 PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
-DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder. The client's
+DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder.
+KUBE_APISERVER names that program. The client's
 rows need `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper
 from Debian or at ZOOKEEPER_JAR. Those of the jobs need Redis on the PATH or at REDIS_SERVER,
 PostgreSQL's programs in POSTGRES_BIN, and
@@ -30,6 +31,7 @@ from typing import NamedTuple
 
 from esker.node.runtime.build import build_name
 from tests.bench import (  # noqa: F401
+    api_server,
     clients,
     commands,
     grpc_api,

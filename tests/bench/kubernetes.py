@@ -25,7 +25,8 @@ A run shorter than an interval still has one round of scans, one list and one co
 weigh more than in a real cluster. The snapshot holds five minutes of history for that compaction.
 
 The load is open-loop: latency counts from when a request was due, and watch lag from when its write
-was due. Both include the generator's delay. Large reads run in a second process. Memory is the
+was due. Both include the generator's delay. Large reads run in a second process, and
+the scans that count are those of pods and Events. Memory is the
 peak of the largest member. A failed request, a missed event or an election fails the row.
 """
 

@@ -273,18 +273,24 @@ class ApiServers(Load):
 
 
 class Lists(Load):
-    """The large reads. Their latency includes opening a connection, but not decoding."""
+    """The large reads. Their latency includes neither opening the connection nor decoding."""
 
     def __init__(self, scale: float, context: SSLContext) -> None:
         super().__init__()
         self._scale, self._context = scale, context
 
+    async def _connect(self, port: int) -> tuple[Connection, float]:
+        """Return a connection that has been used, as an API server's has, and the time."""
+        connection = await Connection.open(port, self._context)
+        await connection.call("KV/Range", field(1, b"health") + field(7, 1))
+        return connection, time.monotonic()
+
     def scanner(self, resource: Resource, port: int) -> Request:
-        async def scan(due: float) -> None:
-            connection = await Connection.open(port, self._context)
+        async def scan(_: float) -> None:
+            connection, due = await self._connect(port)
             request = field(1, resource.prefix) + field(2, resource.range_end) + field(8, 1)
             data = await connection.call("KV/Range", request)
-            self.record("keys-only scan", due)
+            self.record("keys-only scan" if resource in (PODS, EVENTS) else "short scan", due)
             connection.close()
             response = RangeResponse.FromString(data)
             expected = response.count if resource is EVENTS else resource.count(self._scale)
@@ -294,8 +300,8 @@ class Lists(Load):
         return scan
 
     def lister(self, port: int) -> Request:
-        async def list_pods(due: float) -> None:
-            connection = await Connection.open(port, self._context)
+        async def list_pods(_: float) -> None:
+            connection, due = await self._connect(port)
             key, revision, pods, more = PODS.prefix, 0, 0, True
             while more:
                 request = (1, key), (2, PODS.range_end), (3, PAGE_KEYS), (4, revision)
