@@ -98,8 +98,8 @@ def kv_slices(kvs: Pairs) -> Iterator[Pairs]:
     count = keys_in_slice()
     while kvs:
         batch = kvs[: -count - 1 : -1]
-        size = bytes_of(batch)
-        count = max(1, len(batch) * SLICE_BYTES // size)
-        if len(batch) == 1 or size <= 2 * SLICE_BYTES:
+        size = bytes_of(batch) - PAIR_BYTES * len(batch)
+        count = max(1, min(keys_in_slice(), len(batch) * SLICE_BYTES // max(1, size) + 1))
+        if count >= len(batch) or size <= 2 * SLICE_BYTES:
             del kvs[-len(batch) :]
             yield batch

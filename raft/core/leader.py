@@ -206,12 +206,9 @@ def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
-    """Leave out the peers for which appends have done a heartbeat's job since the last round."""
     raft.reads.due = False
     for peer, progress in raft.tracker.progress.items():
-        is_current = progress.advanced and progress.sent_commit == raft.log.committed
-        progress.advanced = False
-        if peer != raft.id and (raft.reads.pending or not is_current):
+        if peer != raft.id:
             _send_heartbeat(raft, peer, progress)
 
 

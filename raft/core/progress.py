@@ -29,7 +29,6 @@ class Progress:
     match             the peer durably has the leader's log up to this index
     next              the first index of the next append
     recent_active     the peer has responded since the last quorum check
-    advanced          `match` has grown since the last round of heartbeats
     paused            the next append waits for a response
     pending_snapshot  in SNAPSHOT: the index of the snapshot being sent
     sent_commit       the highest commit index sent to the peer
@@ -44,7 +43,6 @@ class Progress:
         self.next = next
         self.state = ProgressState.PROBE
         self.recent_active = False
-        self.advanced = False
         self.paused = False
         self.pending_snapshot = 0
         self.sent_commit = 0
@@ -119,7 +117,6 @@ class Progress:
         if index <= self.match:
             return False
         self.match = index
-        self.advanced = True
         self.next = max(self.next, index + 1)
         self.paused = False
         return True

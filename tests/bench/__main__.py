@@ -4,10 +4,9 @@
 
 PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
 DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder.
-KUBE_APISERVER names that program. The client's
-rows need `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper
-from Debian or at ZOOKEEPER_JAR. Those of the jobs need Redis on the PATH or at REDIS_SERVER,
-PostgreSQL's programs in POSTGRES_BIN, and
+The API server's row needs KUBE_APISERVER. The client's rows need `pip install aetcd`, and those of
+the recipes `pip install kazoo`, Java, and ZooKeeper from Debian or at ZOOKEEPER_JAR. Those of the
+jobs need Redis on the PATH or at REDIS_SERVER, PostgreSQL's programs in POSTGRES_BIN, and
 `pip install arq 'pgqueuer[asyncpg]' 'django<6' django-tasks-db 'psycopg[binary]'`.
 
 Every run gets a new cluster on loopback, and the two sides take turns. A figure is the median of

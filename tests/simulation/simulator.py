@@ -33,7 +33,7 @@ from unittest.mock import patch
 
 from esker.mvcc import steps
 from esker.node.apply import prefix_quotas
-from esker.node.member import run as member_run
+from esker.node.member import build
 from esker.node.member.parts import Parts
 from esker.node.membership import repair
 from esker.node.runtime import scheduler
@@ -124,7 +124,7 @@ class Simulation:
             (scheduler, "ITERATION_SECONDS", options.turn_seconds),
             (grpc_stream, "BACKLOG_BYTES", _OUTBOX_BYTES),
             (repair, "BACKOFF_SECONDS_MAX", _BACKOFF_SECONDS),
-            (member_run, "_SWEEP_SECONDS", options.sweep_seconds),
+            (build, "TICK_MS_MAX", 1000 * options.sweep_seconds),
             (auth, "new_token_secret", lambda: "".join(random.choices(string.ascii_letters, k=16))),
         ):
             self._patches.enter_context(patch.object(module, name, value))

@@ -54,7 +54,7 @@ class Options:
     `faults` maps each kind to its weight, and `pause` is the mean number of seconds between faults.
     Runs with an administrator use authentication. With `rejoins`, members that have served are
     restarted with `--initial-cluster-state=existing`. `duration` scales the time of the faults, and
-    `sweep_seconds` is the period of the members' housekeeping.
+    `sweep_seconds` is the longest period of the members' housekeeping.
     """
 
     members: int
@@ -80,7 +80,7 @@ class Options:
     grpc: bool
     rejoins: bool = False
     duration: float = 1.0
-    sweep_seconds: float = 0.05
+    sweep_seconds: float = 0.1
     settings: list[str] = field(default_factory=list)
 
     def speaks_grpc(self, client: str) -> bool:

@@ -150,7 +150,9 @@ class Judge:
             stay = self.runs.get((each.token, each.claim))
             if stay is None or self.delivered[each.token, each.claim] is not each:
                 yield f"{each.token} was delivered without a claim of its own"
-            elif not each.attempt == stay.spot.record.attempts + 1 <= ATTEMPTS:
+            elif each.attempt != stay.spot.record.attempts + 1 or (
+                each.attempt > ATTEMPTS + (stay.spot.record.crashes == 1)  # One crash never buries.
+            ):
                 yield f"{each.token} was delivered as attempt {each.attempt}"
             elif each.last_error != stay.spot.record.error:
                 yield f"{each.token} was delivered with the error {each.last_error!r}"

@@ -250,5 +250,5 @@ class _Elsewhere:
     add = remove = update = promote = _no_member
     defragment = hash = hash_kv = report = transfer_leadership = _not_here
 
-    def open_snapshot(self) -> None:
+    def snapshot(self) -> None:
         raise NotLeader

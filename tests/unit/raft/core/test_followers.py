@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from esker.raft.core.conf_change import ConfChange, ConfChangeType
-from esker.raft.core.message import MessageType
+from esker.raft.core.message import NOTICE, MessageType
 from esker.raft.core.progress import Progress
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core
@@ -50,6 +50,19 @@ def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> No
     assert status_of(core.node).commit == 3
     core.node.propose([b"c"])
     assert served_immediately(core) == [3]
+
+
+def test_a_commit_notice_gets_a_response_only_if_it_fails() -> None:
+    core, follower = leader(2, 3), Core(2)
+    core.node.propose([b"a"])
+    core.finish()
+    notice, _ = core.step(MessageType.APPEND_RESPONSE, 2, 1, index=2)
+    assert (notice.to, notice.entries, notice.commit, notice.context) == (2, [], 2, NOTICE)
+    follower.node.step(notice)
+    assert [each.reject for each in follower.finish()] == [True]
+    follower.step(MessageType.APPEND, 1, 1, entries=core.node.raft.log.entries(1, 3, 100))
+    follower.node.step(notice)
+    assert (follower.finish(), status_of(follower.node).commit) == ([], 2)
 
 
 def test_the_only_follower_that_is_left_is_not_spare() -> None:
