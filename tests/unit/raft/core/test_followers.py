@@ -53,7 +53,7 @@ def test_a_spare_follower_gets_one_append_and_replaces_a_silent_follower() -> No
 
 
 def test_a_commit_notice_gets_a_response_only_if_it_fails() -> None:
-    core, follower = leader(2, 3), Core(2)
+    core, follower = leader(2, 3), Core(member=2)
     core.node.propose([b"a"])
     core.finish()
     notice, _ = core.step(MessageType.APPEND_RESPONSE, 2, 1, index=2)
