@@ -98,6 +98,7 @@ UNUSED: Mapping[str, Unused] = {
 OTHER_DEFAULTS: Mapping[str, str] = {
     "cors": "`*`: any web page can call the member",
     "data-dir": "`<name>.etcd`; the data format differs",
+    "backend-batch-interval": "`100ms`, which takes more CPU time",
     "snapshot-count": "same since 3.6; `100000` before, which uses more memory and disk",
     "auto-compaction-mode": "`periodic`; esker uses it too if only the retention is set",
     "auto-compaction-retention": "`0`: no compaction, so history can fill the database",

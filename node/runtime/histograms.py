@@ -81,7 +81,7 @@ class Histograms:
         )
         self.snapshot = _histogram(
             "etcd_disk_backend_snapshot_duration_seconds",
-            "Time to copy the database for a snapshot.",
+            "Time to send a snapshot to a client.",
             0.01,
             17,
         )

@@ -26,20 +26,26 @@ SWITCH_SECONDS = 0.001
 GIL at every poll, so with the default of 5 ms it would run only 200 times a second while a thread
 computes a hash.
 """
-_M_ARENA_MAX = -8
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 
 
-def share_one_heap() -> None:
-    """glibc gives threads heaps of their own, and each keeps what a snapshot once needed there.
-    That can double the memory of a process. Call this before any thread starts.
+def tune_heap() -> None:
+    """Call this before any thread starts.
+
+    glibc gives threads heaps of their own, and each keeps what a snapshot once needed there, which
+    can double the memory of a process. It also returns large buffers to the kernel at once, and
+    faulting them in again takes a quarter of the time of a large put.
     """
     with suppress(AttributeError):  # Only glibc has this.
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+        set_option = ctypes.CDLL(None).mallopt
+        set_option(_M_ARENA_MAX, 1)
+        set_option(_M_MMAP_THRESHOLD, 4 << 20)
+        set_option(_M_TRIM_THRESHOLD, 8 << 20)
 
 
 def tune() -> None:
     """Call this first in a member: frequent collections would slow down its start too."""
-    share_one_heap()
+    tune_heap()
     gc.set_threshold(*GC_THRESHOLDS)
     sys.setswitchinterval(SWITCH_SECONDS)
 

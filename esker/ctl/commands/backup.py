@@ -65,7 +65,7 @@ from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
 from esker.node.files.restore import BUMP_MAX, RestoreError, bumped, revision_by_clock
-from esker.node.runtime.interpreter import share_one_heap
+from esker.node.runtime.interpreter import tune_heap
 from esker.objects.quoting import quoted
 from esker.objects.units import human_duration
 from esker.raft.net.sockets import dual_stack_socket
@@ -115,7 +115,7 @@ def run(
     destination = open_destination(url)
     if min(snapshot_interval, retention) < 1:
         fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
-    share_one_heap()
+    tune_heap()
     client, status = new_client(no_deadline=True), Status()
     if listen_metrics:
         serve_metrics(listen_metrics, status)

@@ -236,8 +236,8 @@ def test_the_keys_are_not_held_in_memory() -> None:
 
 IN_A_THREAD = """
 import ctypes, threading
-from esker.node.runtime.interpreter import share_one_heap
-share_one_heap()
+from esker.node.runtime.interpreter import tune_heap
+tune_heap()
 thread = threading.Thread(target=bytearray, args=[10_000])
 thread.start()
 thread.join()
