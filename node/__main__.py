@@ -31,6 +31,7 @@ from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
 from esker.node.runtime.systemd import notify_ready
+from esker.node.server.site import import_http1
 from esker.raft.core.errors import RaftError
 
 log = logging.getLogger("esker")
@@ -127,6 +128,8 @@ def run(config: NodeConfig, hit: Hit) -> int:
 async def _serve(config: NodeConfig, hit: Hit, announcer: Announcer | None) -> None:
     shutdown = Shutdown()
     _on_stop_signal(_exit_during_startup)
+    # A start that takes longer than this mostly waits, for peers or the disk.
+    asyncio.get_running_loop().call_later(0.1, import_http1)
     seams = Seams(hit=hit)
     if announcer:
         seams = seams._replace(waiting_port=announcer.open_waiting_port)

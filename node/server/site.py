@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
 from importlib import import_module
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.server.connections import Connections
@@ -32,6 +32,12 @@ if TYPE_CHECKING:
     from aiohttp.web import Server
 
 _API_PREFIXES = tuple(f"{version}/" for version in VERSIONS)
+
+
+def import_http1() -> asyncio.Future[Any]:
+    """On the event loop, importing aiohttp would hold up heartbeats and gRPC for several ticks."""
+    name = "esker.node.server.http.over_http1"
+    return asyncio.get_running_loop().run_in_executor(None, import_module, name)
 
 
 class Site:
@@ -95,9 +101,7 @@ class Site:
         return self._loading
 
     async def _load_app(self) -> None:
-        # On the event loop, the import would hold up heartbeats and gRPC for several ticks.
-        http1 = await asyncio.to_thread(import_module, "esker.node.server.http.over_http1")
-        self.new_http_protocol = http1.new_server(self)
+        self.new_http_protocol = (await import_http1()).new_server(self)
 
     async def stop(self, grace: float) -> None:
         """Close all connections, giving requests in progress `grace` seconds to finish."""

@@ -4,6 +4,6 @@
                                                          ├──► Request ──► api, pages ──► Response
     HTTP/2   ──► node.server.grpc ────────► over_http2 ──┘
 
-Importing aiohttp takes a few hundred milliseconds, so `Site` imports `over_http1` in a thread once
-the member is listening. No other module may import that or `websocket`.
+Importing aiohttp takes a few hundred milliseconds, so `site.import_http1` imports `over_http1` in a
+thread. No other module may import that or `websocket`.
 """
