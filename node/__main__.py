@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable
 
 import msgspec
+import uvloop
 
 from esker.mvcc.errors import MvccError
 from esker.node.api.version import API_VERSION, VERSION
@@ -111,7 +112,7 @@ def run(config: NodeConfig, hit: Hit) -> int:
     for note in config.notes:
         log.warning(note)
     try:
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_serve(config, hit, announcer))
     except Restart as restart:
         log.warning("restarting", extra={"reason": str(restart)})
@@ -167,14 +168,6 @@ def _exit_during_startup() -> None:
     """
     log.info("stopped during startup")
     os._exit(0)
-
-
-def _loop_factory() -> type[asyncio.AbstractEventLoop] | None:
-    try:
-        import uvloop
-    except ImportError:
-        return None
-    return uvloop.new_event_loop  # type: ignore[return-value]
 
 
 if __name__ == "__main__":

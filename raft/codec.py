@@ -7,19 +7,17 @@ declaration order, so new fields must go at the end and have a default to keep o
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
 from esker.raft.core.errors import StepRejected
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.types import Entry, HardState, Snapshot
 
 _encoder = msgspec.msgpack.Encoder()
 _message_decoder: Final = msgspec.msgpack.Decoder(Message)
 _hard_state = struct.Struct("<QQQ")
-_types: Final = frozenset(int(type_) for type_ in MessageType)
 
 encode_message = encode_entries = encode_snapshot = _encoder.encode
 
@@ -30,26 +28,11 @@ decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
 
 
 def decode_message(data: bytes | memoryview) -> Message:
-    """Decode a message and check that it is well-formed. The core checks its meaning later.
-
-    Raises StepRejected for an unknown type, a negative number or non-contiguous entries.
-    """
+    """Raises StepRejected if `data` is malformed. The core checks the meaning later."""
     try:
-        message = _message_decoder.decode(data)
+        return _message_decoder.decode(data)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors.
         raise StepRejected(f"malformed message: {error}") from error
-    if message.type not in _types:
-        raise StepRejected(f"unknown message type {message.type}")
-    if message.type == MessageType.APPEND:
-        _check_contiguous(message.index, message.entries)
-    return message
-
-
-def _check_contiguous(index: int, entries: Sequence[Entry]) -> None:
-    for entry in entries:
-        index += 1
-        if entry.index != index:
-            raise StepRejected(f"expected entry {index}, got {entry.index}")
 
 
 def encode_hard_state(state: HardState) -> bytes:

@@ -132,7 +132,7 @@ class BboltFile:
         meta = newest_meta(data)
         if meta is None:
             raise DamagedFile("page 0: neither of the two meta pages is valid")
-        self._txid, self.page_size, self.page_count, root = meta
+        _, self.page_size, self.page_count, root = meta
         needed = self.page_size * self.page_count
         if len(data) < needed:
             raise DamagedFile(

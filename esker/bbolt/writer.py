@@ -99,9 +99,8 @@ class BboltWriter:
         """Write the root, which is the last page, and the meta pages unless they came first."""
         self.pad(self._pages)
         root = self._write_leaf(self._buckets, BUCKET_FLAG)
-        if self._pages:
-            assert (root, self._next) == (self._pages - 1, self._pages), "the size was too small"
-        else:
+        assert self._pages in (0, root + 1), "the size was too small"
+        if not self._pages:
             self._file.seek(0)
             self._file.write(_meta_pages(self._next, root))
 

@@ -58,23 +58,5 @@ class Config:
     in later terms, and helps to elect no log that is behind this one, including its own.
     """
 
-    def validate(self) -> None:
-        """Raise a ValueError that lists every invalid setting."""
-        faults = []
-        if self.id == NONE:
-            faults.append("id must not be 0")
-        if self.heartbeat_ticks < 1:
-            faults.append(f"heartbeat_ticks {self.heartbeat_ticks} must be at least 1")
-        if self.election_ticks <= self.heartbeat_ticks:
-            faults.append(
-                f"election_ticks {self.election_ticks} must be greater than "
-                f"heartbeat_ticks {self.heartbeat_ticks}"
-            )
-        limits = ("max_message_bytes", "max_inflight", "max_apply_bytes", "max_uncommitted_bytes")
-        for name in limits:
-            if getattr(self, name) < 1:
-                faults.append(f"{name} {getattr(self, name)} must be at least 1")
-        if self.applied < 0:
-            faults.append(f"applied {self.applied} must not be negative")
-        if faults:
-            raise ValueError("; ".join(faults))
+    def __post_init__(self) -> None:
+        assert self.id != NONE and 0 < self.heartbeat_ticks < self.election_ticks, self

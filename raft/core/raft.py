@@ -60,7 +60,6 @@ class Raft:
     def __init__(
         self, config: Config, storage: MemoryStorage, logger: Logger | None = None
     ) -> None:
-        config.validate()
         self.config = config
         self.id = config.id
         self._logger = logger

@@ -31,7 +31,7 @@ class RawNode:
     def __init__(
         self, config: Config, storage: MemoryStorage, logger: Logger | None = None
     ) -> None:
-        """Resume from `storage` and `config.applied`. Raises ValueError for an invalid `config`."""
+        """Resume from `storage` and `config.applied`."""
         self.raft = Raft(config, storage, logger)
         self._hard_state, _ = storage.initial_state()
         self._soft_state = SoftState()

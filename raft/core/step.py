@@ -132,13 +132,12 @@ def check_message(message: Message, own: int) -> None:
     if (message.term == 0) != (kind in TERMLESS):
         raise StepRejected(f"message type {kind} of term {message.term}")
     if kind == MessageType.APPEND:
-        entries = message.entries
-        if entries and (
-            entries[0].index != message.index + 1
-            or entries[-1].index != message.index + len(entries)
-            or not 0 < entries[0].term <= entries[-1].term <= message.term
-        ):
-            raise StepRejected(f"entries after {message.index} are not contiguous")
+        index, term = message.index, 1
+        for entry in message.entries:
+            index += 1
+            if entry.index != index or not term <= entry.term <= message.term:
+                raise StepRejected(f"entries after {message.index} are not contiguous")
+            term = entry.term
         if message.index < 0 or message.log_term > message.term:
             raise StepRejected(f"append after {message.index} of term {message.log_term}")
     elif kind == MessageType.SNAPSHOT:

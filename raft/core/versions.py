@@ -8,5 +8,3 @@ PROTOCOL_VERSION = 5
 """The newest version that this build speaks."""
 OLDEST_PEER_VERSION = 4
 """The oldest version that a peer may speak. It must include the previous release."""
-SNAPSHOT_VERSION = 2
-"""The oldest version that can read this build's snapshots."""

@@ -13,7 +13,6 @@ from esker.raft.core.types import Role
 from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.state_machine import StateMachine
-from esker.raft.net.throttle import ThrottledWarnings
 from esker.raft.net.transport import Transport
 
 log = logging.getLogger("esker.raft")
@@ -38,7 +37,6 @@ class SnapshotSender:
         self._checkpoints = checkpoints
         self._node = node
         self._runner = runner
-        self._too_old = ThrottledWarnings(log, lambda: asyncio.get_running_loop().time())
 
     def send(self, message: Message) -> None:
         """Open a snapshot in the background and send it with `message`."""
@@ -56,13 +54,6 @@ class SnapshotSender:
 
     async def _send(self, message: Message) -> None:
         member = message.to
-        if not self._transport.can_read_snapshot(member):
-            self._too_old.warn(
-                f"member {member:x} needs a snapshot, but runs an older release that cannot read"
-                " it; upgrade that member, and it will catch up"
-            )
-            self._report(member, False)
-            return
         if not self._checkpoints.begin_sending(member):
             self._report(member, False)
             return

@@ -130,10 +130,9 @@ def _discard(attempt: _Attempt) -> None:
 
 
 class Dialed(NamedTuple):
-    """A connection, the member's protocol version, and its address if DNS did not supply that."""
+    """A connection, and the member's address if DNS did not supply that."""
 
     transport: asyncio.Transport
-    version: int
     address: str
 
 
@@ -174,7 +173,7 @@ async def dial(
         raise HandshakeRejected(explain(identity, reply, reply.verdict))
     if transport.is_closing():
         raise ConnectionResetError("closed after the handshake")
-    return Dialed(transport, reply.protocol, address)
+    return Dialed(transport, address)
 
 
 def tune_socket(transport: asyncio.BaseTransport) -> None:

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from enum import IntEnum
 from typing import Final
 
+from librt.strings import read_u32_be
+
 
 class FrameType(IntEnum):
     """Frame types on the wire. The dialing side sends the odd ones and the accepting side the even
@@ -41,7 +43,7 @@ class FrameError(Exception):
 
 
 _HEAD: Final = struct.Struct(">IB")
-HEAD_BYTES: Final = _HEAD.size
+HEAD_BYTES: Final = 5
 _LENGTH_BYTES: Final = 4
 
 
@@ -49,12 +51,12 @@ def pack_frame(kind: int, body: bytes) -> bytes:
     return _HEAD.pack(len(body) + 1, kind) + body
 
 
-def unpack_head(head: bytes, frame_bytes_max: int) -> tuple[int, int]:
-    """(type, body length) from a frame's first HEAD_BYTES. Raises FrameError for a bad length."""
-    length, kind = _HEAD.unpack(head)
+def unpack_head(data: bytes, frame_bytes_max: int, at: int = 0) -> tuple[int, int]:
+    """(type, body length) of the frame that starts `at`. Raises FrameError for a bad length."""
+    length: int = read_u32_be(data, at)
     if not 1 <= length <= frame_bytes_max:
         raise FrameError(f"a frame of {length} bytes, at most {frame_bytes_max} are allowed")
-    return kind, length - 1
+    return data[at + _LENGTH_BYTES], length - 1
 
 
 class FrameParser:
@@ -86,22 +88,15 @@ class FrameParser:
             self._pending.clear()
             self._held = 0
         at, size = 0, len(data)
-        unpack = _HEAD.unpack_from
+        self._needed = HEAD_BYTES
         while size - at >= HEAD_BYTES:
-            length, kind = unpack(data, at)
-            if not 1 <= length <= self._frame_bytes_max:
-                raise FrameError(
-                    f"a frame of {length} bytes, at most {self._frame_bytes_max} are allowed"
-                )
-            end = at + _LENGTH_BYTES + length
+            kind, length = unpack_head(data, self._frame_bytes_max, at)
+            end = at + HEAD_BYTES + length
             if end > size:
+                self._needed = end - at
                 break
             yield kind, data[at + HEAD_BYTES : end]
             at = end
         if at < size:
-            rest = data[at:] if at else data
-            self._pending.append(rest)
-            self._held = len(rest)
-            self._needed = HEAD_BYTES
-            if self._held >= HEAD_BYTES:
-                self._needed = _LENGTH_BYTES + unpack(rest)[0]
+            self._pending.append(data[at:])
+            self._held = size - at

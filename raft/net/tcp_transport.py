@@ -11,7 +11,6 @@ from typing import Any
 
 from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message
-from esker.raft.core.versions import SNAPSHOT_VERSION
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
 from esker.raft.net.dialing import Dialed, HandshakeRejected, dial
 from esker.raft.net.framing import FrameError, FrameType, pack_frame
@@ -108,9 +107,6 @@ class TcpTransport:
             peer = self._peers.get(member)
             if peer is not None:
                 peer.send(batch)
-
-    def can_read_snapshot(self, member: int) -> bool:
-        return member not in self._dialed or self._dialed[member].version >= SNAPSHOT_VERSION
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self._spawn(self._send_snapshot(message, source))
@@ -241,10 +237,7 @@ class TcpTransport:
             if member not in self._peers:
                 raise HandshakeRejected("it is not a peer")
             url = self._peers[member].url
-            transport, version, _ = await self._dial(url, StreamKind.SNAPSHOT, member)
-            if version < SNAPSHOT_VERSION:  # It was restarted while the copy was being made.
-                transport.abort()
-                raise HandshakeRejected("it runs an older release, which cannot read it")
+            transport = (await self._dial(url, StreamKind.SNAPSHOT, member)).transport
             await stream_snapshot(transport, message, source)
             ok = True
         except (OSError, EOFError, HandshakeRejected, FrameError, SnapshotRejected) as error:

@@ -150,9 +150,6 @@ class Transport(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages, none of them a SNAPSHOT, with one write per peer."""
 
-    def can_read_snapshot(self, member: int) -> bool:
-        """False if `member` is known to run a release that cannot read this build's snapshots."""
-
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         """Send `source` and its SNAPSHOT message in the background.
 

@@ -140,7 +140,6 @@ def test_messages(data: bytes) -> None:
         message = codec.decode_message(data)
     except StepRejected:
         return
-    assert message.type in set(MessageType)
     assert codec.decode_message(codec.encode_message(message)) == message
 
 

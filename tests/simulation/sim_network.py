@@ -180,9 +180,6 @@ class SimTransport:
             return None
         return peer if self._accepted.get(peer, True) else None
 
-    def can_read_snapshot(self, member: int) -> bool:
-        return True
-
     def active_since(self, member: int) -> float | None:
         return self._peers.get(member) if self._connected(member) else None
 

@@ -14,7 +14,7 @@ import msgspec
 from esker.mvcc.lmdb.checksums import FORMAT
 from esker.node.apply.requests import KINDS
 from esker.node.apply.schema import TABLES
-from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION, SNAPSHOT_VERSION
+from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION
 from esker.raft.wal.format import FORMAT_VERSION
 from tests import baseline
 
@@ -105,4 +105,4 @@ def test_no_kind_of_log_entry_is_dropped() -> None:
 
 def test_this_build_has_the_newest_version_and_accepts_the_last_release() -> None:
     assert max(declared_formats().values()) == PROTOCOL_VERSION
-    assert OLDEST_PEER_VERSION <= baseline.PROTOCOL_VERSION <= PROTOCOL_VERSION >= SNAPSHOT_VERSION
+    assert OLDEST_PEER_VERSION <= baseline.PROTOCOL_VERSION <= PROTOCOL_VERSION

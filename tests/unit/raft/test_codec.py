@@ -8,6 +8,7 @@ import pytest
 from esker.raft import codec
 from esker.raft.core.errors import StepRejected
 from esker.raft.core.message import Message, MessageType
+from esker.raft.core.step import check_message
 from esker.raft.core.types import ConfState, Entry, Snapshot
 
 
@@ -18,7 +19,7 @@ def append(entries: list[Entry]) -> Message:
 @pytest.mark.parametrize(
     "message",
     [
-        Message(type=99),
+        Message(type=99, to=2, sender=1, term=3),
         Message(type=MessageType.VOTE, term=-1),
         Message(type=MessageType.HEARTBEAT, context=-1),
         Message(type=MessageType.SNAPSHOT, snapshot=Snapshot(-1, 0)),
@@ -29,7 +30,7 @@ def append(entries: list[Entry]) -> Message:
 )
 def test_impossible_message_is_rejected(message: Message) -> None:
     with pytest.raises(StepRejected):
-        codec.decode_message(codec.encode_message(message))
+        check_message(codec.decode_message(codec.encode_message(message)), 2)
 
 
 def test_deeply_nested_bytes_are_rejected() -> None:

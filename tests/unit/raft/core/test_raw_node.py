@@ -203,12 +203,6 @@ def test_only_a_leader_knows_how_much_each_member_has() -> None:
     assert core.node.matches() == {1: 1, 2: 1, 3: 0}
 
 
-def test_every_fault_of_a_config_is_named() -> None:
-    config = Config(id=0, jitter=lambda ticks: 0, election_ticks=1, max_inflight=0, applied=-1)
-    with pytest.raises(ValueError, match=r"id .*election_ticks .*max_inflight .*applied"):
-        config.validate()
-
-
 # -- a log that contradicts the leader's in a way that only lost promises can explain
 
 

@@ -113,7 +113,7 @@ class Bench:
         self.sent: list[tuple[Message, SnapshotSource]] = []
         self.reports: list[tuple[int, bool]] = []
         self.term = 3
-        self.possible = self.upgraded = True
+        self.possible = True
         config = DriverConfig(core=Config(id=1, jitter=lambda n: 0))
         self.checkpoints = Checkpoints(
             MemoryStorage(), None, config, 0, now=lambda: 0.0, context_at=self.snapshot_context
@@ -130,9 +130,6 @@ class Bench:
             raise OSError(28, "No space left on device")
         self.copies.append(Mock(snapshot=Snapshot(9, 3)))
         return self.copies[-1]
-
-    def can_read_snapshot(self, member: int) -> bool:
-        return self.upgraded
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self.sent.append((message, source))
@@ -180,16 +177,3 @@ async def test_a_copy_for_a_past_leadership_is_closed() -> None:
     assert (bench.sent, bench.reports) == ([], [(2, False)])
     assert bench.copies[0].close.called
     assert bench.checkpoints.begin_sending(2)
-
-
-async def test_no_copy_is_made_for_an_older_release(caplog: pytest.LogCaptureFixture) -> None:
-    bench = Bench()
-    bench.upgraded = False
-    bench.sender.send(NAMED)
-    bench.sender.send(NAMED)
-    await eventually(lambda: bench.reports == [(2, False)] * 2)
-    assert bench.copies == []
-    assert caplog.text.count("member 2 needs a snapshot, but runs an older release") == 1
-    bench.upgraded = True
-    bench.sender.send(NAMED)
-    await eventually(lambda: bench.sent)

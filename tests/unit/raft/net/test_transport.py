@@ -722,15 +722,3 @@ def test_a_receiver_that_dies_in_between_causes_an_os_error(factory) -> None:
 
     with asyncio.Runner(loop_factory=factory) as runner:
         runner.run(lose())
-
-
-async def test_an_older_release_gets_no_snapshot(
-    start_member: StartMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("esker.raft.net.tcp_transport.SNAPSHOT_VERSION", 99)
-    one, two = await start_member(1), await start_member(2)
-    await one.connected(two)
-    assert not one.transport.can_read_snapshot(2)
-    one.transport.send_snapshot(snapshot_message(), Source(b"new rows"))
-    await one.recorder.until(lambda: one.recorder.results)
-    assert (one.recorder.results, two.recorder.sinks) == ([(2, False)], [])
