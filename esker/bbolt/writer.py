@@ -33,36 +33,48 @@ PAGE_CAPACITY: Final = PAGE_SIZE - 16
 _META_PAGES: Final = 2
 _NO_FREELIST: Final = (1 << 64) - 1
 """As in etcd's own files. bbolt takes the pages that nothing refers to as free."""
-_LONG_LEAF_BYTES: Final = 512 << 10
 
 WritePage = Callable[[int, int, bytes], int]
 
 
-def pages_for(sizes: list[int]) -> int:
-    """Return enough pages for buckets of these sizes, counting ELEMENT_BYTES for each row.
-
-    Two neighboring leaves have more than _LONG_LEAF_BYTES together. Each wastes less than a page
-    besides its header, and needs less than one branch page if keys are short.
+def pages_for(buckets: Iterable[Iterable[tuple[int, int]]]) -> int:
+    """Return enough pages for a file, given each row's sizes of key and value. The count is exact
+    for leaves, and slightly too high for branches. Keys may have up to 1,000 bytes.
     """
     pages = _META_PAGES + 1
-    for size in sizes:
-        leaves = 2 * size // _LONG_LEAF_BYTES + 1
-        pages += (size + HEADER.size * leaves) // PAGE_SIZE + leaves + leaves // 2
+    for rows in buckets:
+        children, used, key_bytes_max = 1, 0, 0
+        for key_bytes, value_bytes in rows:
+            size = ELEMENT_BYTES + key_bytes + value_bytes
+            if _ends_leaf(used, size):
+                pages, children, used = pages + _pages_of(used), children + 1, 0
+            used, key_bytes_max = used + size, max(key_bytes_max, key_bytes)
+        pages += _pages_of(used)
+        while children > 1:
+            children = children // (PAGE_CAPACITY // (ELEMENT_BYTES + key_bytes_max) - 1) + 1
+            pages += children
     return pages
+
+
+def _ends_leaf(used: int, size: int) -> bool:
+    """Longer leaves would waste less, but bbolt splits them into half-empty pages on any change."""
+    return used > 0 and used + size > PAGE_CAPACITY
+
+
+def _pages_of(payload_bytes: int) -> int:
+    return (payload_bytes - PAGE_CAPACITY - 1) // PAGE_SIZE + 2
 
 
 class BboltWriter:
     """A file being written. Add buckets in name order; the file is valid only after `finish`.
 
     A bbolt file begins with its size and the place of its root. Given a size from `pages_for`, the
-    writer never seeks, so the file can be sent while it is written. It then packs the rows into
-    long leaves, and fills what remains before the root with free pages.
+    writer never seeks, so the file can be sent while it is written.
     """
 
     def __init__(self, file: BinaryIO, pages: int = 0) -> None:
         self._file = file
         self._pages = pages
-        self._capacity = _LONG_LEAF_BYTES if pages else PAGE_CAPACITY
         self._next = _META_PAGES
         self._buckets: list[Row] = []
         self._branches = _Branches(self._write_page)
@@ -82,22 +94,17 @@ class BboltWriter:
         """Write rows of the bucket that the next `add_bucket` names."""
         for row in rows:
             size = ELEMENT_BYTES + len(row[0]) + len(row[1])
-            if self._leaf_bytes + size > self._capacity and self._leaf:
+            if _ends_leaf(self._leaf_bytes, size):
                 self._branches.add(0, self._leaf[0][0], self._write_leaf(self._leaf, 0))
                 self._leaf, self._leaf_bytes = [], 0
             self._leaf.append(row)
             self._leaf_bytes += size
 
-    def pad(self, limit: int) -> bool:
-        """After the last bucket, write up to `limit` free pages. Return whether more are due."""
-        count = max(0, min(limit, self._pages - 1 - self._next))
-        self._file.write(bytes(count * PAGE_SIZE))
-        self._next += count
-        return self._next < self._pages - 1
-
     def finish(self) -> None:
         """Write the root, which is the last page, and the meta pages unless they came first."""
-        self.pad(self._pages)
+        free = max(0, self._pages - 1 - self._next)
+        self._file.write(bytes(free * PAGE_SIZE))
+        self._next += free
         root = self._write_leaf(self._buckets, BUCKET_FLAG)
         assert self._pages in (0, root + 1), "the size was too small"
         if not self._pages:
@@ -121,7 +128,7 @@ class BboltWriter:
     def _write_page(self, kind: int, count: int, payload: bytes) -> int:
         """Append a page and return its number."""
         number = self._next
-        pages = -(-(HEADER.size + len(payload)) // PAGE_SIZE)
+        pages = _pages_of(len(payload))
         self._next += pages
         self._file.write(HEADER.pack(number, kind, count, pages - 1))
         self._file.write(payload)

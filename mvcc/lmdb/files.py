@@ -31,6 +31,8 @@ from esker.mvcc.lmdb.checksums import (
 )
 from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.overlay import Row
+from esker.mvcc.record import HEAD_BYTES
+from esker.mvcc.revision import ROW_KEY_BYTES
 
 CONSISTENT_INDEX: Final = b"consistentIndex"
 """The META key of the last entry that the rows cover. The value is (index, term), big-endian."""
@@ -92,9 +94,13 @@ class DatabaseFile:
             return iter(self.meta.items())
         return self._verified(table) if table in self.tables else iter(())
 
-    def extent(self, table: str) -> tuple[int, int]:
-        """See `PageFile.extent`."""
-        return self._pages.extent(table)
+    def message_sizes(self) -> Iterator[tuple[int, int]]:
+        """Yield the sizes of the key and the `message_of` each KEY row, unverified."""
+        for key_bytes, size in self._pages.sizes(KEY):
+            yield (
+                key_bytes,
+                size - CHECKSUM_BYTES - (HEAD_BYTES if key_bytes == ROW_KEY_BYTES else 0),
+            )
 
     def check(self, inspect: Callable[[str, Iterator[Row]], None] | None = None) -> None:
         """Verify every page and row. `inspect` is offered the rows of each table."""

@@ -110,10 +110,21 @@ class PageFile:
         """Like `rows`, but in lists that end with a page, or after about _READ_BYTES."""
         return self._batches(self.tables[table], 0, 0)
 
-    def extent(self, table: str) -> tuple[int, int]:
-        """Return a table's number of rows, and the bytes of the pages that hold them."""
+    def sizes(self, table: str) -> Iterator[tuple[int, int]]:
+        """Yield the sizes of each row's key and value, in place of reading the table. Only the
+        pages are checked.
+        """
         tree = self.tables[table]
-        return tree.rows, (tree.leaf_pages + tree.overflow_pages) * self._page_bytes
+        pending = [] if tree.root == _NO_PAGE else [(tree.root, tree.depth - 1)]
+        while pending:
+            number, height = pending.pop()
+            page, offsets = self._page(number, _BRANCH if height > 0 else _LEAF)
+            if height > 0:
+                pending += [(child, height - 1) for child, _ in reversed(_children(page, offsets))]
+                continue
+            for offset in offsets:
+                size, _, key_size = _node(page, offset)
+                yield key_size, size
 
     def check_free_list(self) -> None:
         """Check that every page is either used or free, once. Read each table once before this.

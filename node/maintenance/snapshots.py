@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, closing
+from contextlib import closing
 from functools import partial
-from typing import Any
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.mvcc.lmdb.backend import LmdbBackend
@@ -27,6 +26,8 @@ SNAPSHOTS_MAX = 4
 GROWTH_FREE_BYTES = 16 << 20
 """A download fails once the file has grown by more than this, and by more than it still can."""
 
+Piece = tuple[bytes, int]
+
 
 class Snapshots:
     """`_count` is the number of downloads that have not ended."""
@@ -37,7 +38,7 @@ class Snapshots:
         self._submit = partial(asyncio.get_running_loop().run_in_executor, thread)
         self._count = 0
 
-    async def read(self) -> AsyncGenerator[tuple[bytes, int], None]:
+    async def read(self) -> AsyncGenerator[Piece, None]:
         """Yield what `etcd_snapshot` does, for at least every entry that has been applied so far.
 
         Raises TooManyRequests beyond SNAPSHOTS_MAX, or CopyFailed.
@@ -45,45 +46,36 @@ class Snapshots:
         if self._count >= SNAPSHOTS_MAX:
             raise TooManyRequests
         self._count += 1
+        pieces = self._pieces()
+        guard = asyncio.create_task(self._guard(pieces))
+        converting: asyncio.Future[Piece | None] = asyncio.Future()
         try:
             await wait_for_callback(self._backend.force_commit)
-            async with AsyncExitStack() as stack:
-                files = stack.enter_context(ExitStack())
-                # The files may be closed only after the thread has finished with them.
-                stack.push_async_callback(lambda: _finish(working))
-                working: asyncio.Future[Any] = self._submit(
-                    lambda: files.enter_context(closing(self._backend.open_copy()))
-                )
-                copy = await asyncio.shield(working)
-                pieces = files.enter_context(closing(etcd_snapshot(copy.path, copy.head)))
-                size = self._backend.size().size
-                working = self._submit(next, pieces, None)
-                while piece := await asyncio.shield(working):
-                    working = self._submit(next, pieces, None)  # It is converted during the send.
-                    yield piece
-                    self._check_growth(self._backend.size().size - size)
+            converting = self._submit(next, pieces, None)
+            while piece := await converting:
+                converting = self._submit(next, pieces, None)  # This runs during the send.
+                yield piece
+            if guard.done():
+                raise OSError("the download is too slow: the database would fill the member's disk")
         except (OSError, BackendFailed, CorruptionError) as error:
             if isinstance(error, CorruptionError):
                 self._backend.damaged(error.reason)
             log.warning("failed to copy the database", extra={"error": str(error)})
             raise CopyFailed(str(error)) from error
         finally:
+            guard.cancel()
+            converting.cancel()
             self._count -= 1
+            await asyncio.shield(self._submit(pieces.close))
 
-    def _check_growth(self, grown: int) -> None:
-        """Give up before the member runs out of room, which would stop it."""
-        if grown > GROWTH_FREE_BYTES and grown > self._backend.room():
-            raise OSError("the download is too slow: the database would fill the member's disk")
+    def _pieces(self) -> Generator[Piece, None, None]:
+        """Only the thread may advance or close this, so that it never does both at once."""
+        with closing(self._backend.open_copy()) as copy:
+            yield from etcd_snapshot(copy.path, copy.head)
 
-
-async def _finish(future: asyncio.Future[Any]) -> None:
-    """Wait for `future` even if canceled, and discard its outcome."""
-    canceled = None
-    while not future.done():
-        try:
-            await asyncio.wait([future])
-        except asyncio.CancelledError as error:
-            canceled = error
-    future.exception()
-    if canceled:
-        raise canceled
+    async def _guard(self, pieces: Generator[Piece, None, None]) -> None:
+        """Give up before the member runs out of room, even if the client has stopped reading."""
+        backend, size = self._backend, self._backend.size().size
+        while (grown := backend.size().size - size) < GROWTH_FREE_BYTES or grown < backend.room():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        self._submit(pieces.close)

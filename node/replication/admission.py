@@ -206,6 +206,8 @@ class Admission:
         if writes == self._writes_checked:
             return
         excess = -self.room()
+        if 0 < -excess < self._replica.backend.pending_bytes():
+            self._replica.backend.force_commit()  # In pages, those bytes can take twice the room.
         full = excess >= 0 and not applier.alarms.nospace
         if full:
             full = excess >= min(self._history_bytes(), HISTORY_SHARE_MAX * self._quota.bytes)

@@ -11,11 +11,11 @@ import struct
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from io import BytesIO
+from itertools import chain
 
 import lmdb
 import msgspec
 
-from esker.bbolt.layout import ELEMENT_BYTES
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
 from esker.bbolt.writer import PAGE_SIZE, BboltWriter, pages_for
 from esker.mvcc.backend import KEY
@@ -169,8 +169,6 @@ def etcd_snapshot(source: str, head: bytes = b"") -> Generator[tuple[bytes, int]
                     writer.add_rows(batch)
                     yield
                 writer.add_bucket(bucket, ())
-        while writer.pad(PIECE_BYTES // PAGE_SIZE):
-            yield
         writer.finish()
         yield
 
@@ -193,17 +191,14 @@ def _buckets(database: DatabaseFile) -> Iterator[tuple[bytes, Iterable[Row]]]:
 
 
 def _pages_needed(source: str, head: bytes) -> int:
-    """Measure all tables but KEY, which would take too long. A row of that one needs at most two
-    bytes more in bbolt than in LMDB, and `keep_revision` may add a row.
-    """
+    """The KEY table is measured without reading its values. `keep_revision` may add a row."""
     with read_file(source, head) as database:
-        count, size = database.extent(KEY)
-        sizes = [
-            sum(ELEMENT_BYTES + len(key) + len(value) for key, value in rows)
+        return pages_for(
+            chain(database.message_sizes(), [(ROW_KEY_BYTES, 0)])
+            if bucket == BUCKETS[KEY]
+            else ((len(key), len(value)) for key, value in rows)
             for bucket, rows in _buckets(database)
-            if bucket != BUCKETS[KEY]
-        ]
-    return pages_for([*sizes, size + 2 * count + ELEMENT_BYTES + ROW_KEY_BYTES])
+        )
 
 
 def append_digest(path: str) -> None:

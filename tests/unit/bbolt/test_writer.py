@@ -53,18 +53,18 @@ def test_a_branch_has_two_children(rows: Rows) -> None:
         number += len(page.data) // file.page_size
 
 
-LONG_LEAVES: dict[str, Rows] = {
+MIXED: dict[str, Rows] = {
     "tiny rows": [(number.to_bytes(3), b"") for number in range(100_000)],
-    "half a leaf each": [(b"%03d" % number + b"k" * 500, bytes(1 << 18)) for number in range(70)],
-    "short and long": [(b"%03d" % number, bytes(number % 2 << 19)) for number in range(60)],
+    "short and long": [(b"%04d" % number, bytes(number % 3 * 4030)) for number in range(2000)],
+    "full pages": [(b"%d" % size, bytes(size)) for size in (4059, 4060, 4061, 8156, 8157)],
 }
 
 
-@pytest.mark.parametrize("name", ["empty", "large values", "three levels", *LONG_LEAVES])
+@pytest.mark.parametrize("name", [*sorted(TREES.keys() - {"long keys"}), *MIXED])
 def test_a_file_of_known_size_is_written_without_seeking(name: str) -> None:
-    rows, file = (TREES | LONG_LEAVES)[name], BytesIO()
+    rows, file = (TREES | MIXED)[name], BytesIO()
     file.seek = None
-    pages = pages_for([sum(16 + len(key) + len(value) for key, value in rows)])
+    pages = pages_for([[(len(key), len(value)) for key, value in rows]])
     writer = BboltWriter(file, pages)
     writer.add_rows(rows[:5])
     writer.add_bucket(b"b", rows[5:])

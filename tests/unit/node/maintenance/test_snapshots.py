@@ -22,7 +22,7 @@ from esker.node.runtime.callbacks import wait_for_callback
 from esker.protocol.errors import CopyFailed, TooManyRequests
 from tests.unit.mvcc.backends import on_loop
 from tests.unit.mvcc.stores import put
-from tests.unit.waiting import until
+from tests.unit.waiting import eventually, until
 
 VALUE = b"a value that is easy to find"
 
@@ -68,21 +68,18 @@ async def test_a_snapshot_has_the_writes_that_were_not_committed_yet(rig: Rig) -
     assert [value.endswith(VALUE) for _, value in leaf.rows] == [True]
 
 
-async def test_an_abandoned_copy_counts_until_its_thread_ends(rig: Rig) -> None:
+async def test_an_abandoned_copy_is_closed_once_it_is_open(rig: Rig) -> None:
     rig.may_copy.clear()
-    first = asyncio.create_task(rig.download())
+    first, *others = (asyncio.create_task(rig.download()) for _ in range(SNAPSHOTS_MAX))
     await rig.copying.wait()
-    others = [asyncio.create_task(rig.download()) for _ in range(SNAPSHOTS_MAX - 1)]
+    with pytest.raises(TooManyRequests):
+        await rig.download()
     for _ in range(2):
         first.cancel()
         await asyncio.sleep(0)
-    with pytest.raises(TooManyRequests):
-        await rig.download()
-    assert not first.done()
     rig.may_copy.set()
-    await asyncio.wait([first, *others])
+    assert all(VALUE in each for each in await asyncio.gather(*others))
     assert first.cancelled()
-    assert VALUE in await rig.download()
 
 
 async def test_the_first_piece_comes_before_the_rows_are_read(rig: Rig) -> None:
@@ -98,18 +95,28 @@ async def test_the_first_piece_comes_before_the_rows_are_read(rig: Rig) -> None:
     assert len(list(BboltFile(first + rest).rows(b"key"))) == 41
 
 
-async def test_a_slow_download_may_not_fill_the_disk(
+async def test_a_snapshot_has_hardly_any_free_pages(rig: Rig) -> None:
+    """etcd counts them against its quota. Each of these values takes a page of its own in LMDB."""
+    rig.fill(1000, 1970)
+    file = BboltFile(await rig.download())
+    assert max(len(leaf.rows) for leaf in file.leaves(b"key")) <= 3
+    assert file.page_count - file.pages_read < 20
+
+
+async def test_a_stalled_download_may_not_fill_the_disk(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
     monkeypatch.setattr(snapshots, "GROWTH_FREE_BYTES", 50_000)
-    assert VALUE in await rig.download()
+    rig.fill(20, 100_000)
+    await wait_for_callback(rig.backend.force_commit)
     pieces = rig.snapshots.read()
     await anext(pieces)
     rig.fill(1, 100_000)
     await wait_for_callback(rig.backend.force_commit)
+    await eventually(lambda: not rig.backend.info().readers)
     with pytest.raises(CopyFailed, match="too slow"):
-        await anext(pieces)
+        [piece async for piece in pieces]
     assert not rig.fatal
 
 

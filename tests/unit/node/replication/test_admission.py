@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -53,6 +54,16 @@ def new_admission(
         index_observers=[],
     )
     return Admission(replica, Quota(quota, machine.applier.quota), txn_ops_max=3, pacing=pacing)
+
+
+@pytest.mark.parametrize(("used", "commits"), [(100, 0), (500, 1), (900, 0)])
+def test_pending_writes_are_committed_if_they_might_not_fit(machine, used, commits) -> None:
+    replica = new_admission(machine, used)._replica
+    replica.backend.pending_bytes, replica.backend.force_commit = lambda: 300, Mock()
+    replica.compactor = SimpleNamespace(idle=True)
+    machine.put(b"key")
+    replica.index_observers[0](1)
+    assert replica.backend.force_commit.call_count == commits
 
 
 # -- all checks
