@@ -24,15 +24,7 @@ from librt.strings import BytesWriter, read_i64_be, read_u32_be, write_i64_be, w
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.revision import is_tombstone, main_of
 from esker.protocol.kv import Event, EventType, KeyValue
-from esker.protocol.wire import (
-    LENGTH_DELIMITED,
-    VARINT,
-    FieldReader,
-    WireError,
-    append_field,
-    append_number,
-    write_varint,
-)
+from esker.protocol.wire import append_field, append_number, write_varint
 
 _HEAD: Final = struct.Struct(">qqqBIBB")
 HEAD_BYTES: Final = 31
@@ -40,7 +32,6 @@ unpack_head: Final[Callable[[bytes], tuple[int, int, int, int, int, int, int]]] 
 """Return the fields of a put's header unchecked, for loops that cannot afford `decode_head`."""
 
 _GAP_AT: Final = 29
-_SIGN: Final = 1 << 63
 
 
 def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
@@ -147,39 +138,6 @@ def _invalid(kind: str, row: bytes) -> CorruptionError:
 def message_of(key: bytes, row: bytes) -> bytes:
     """Return the `mvccpb.KeyValue` in a KEY row, which is what etcd stores under the same key."""
     return row if is_tombstone(key) else row[HEAD_BYTES:]
-
-
-def row_of(key: bytes, message: bytes) -> bytes:
-    """The inverse of `message_of`, for any encoding of the message. Raises CorruptionError.
-
-    >>> from esker.mvcc.revision import row_key
-    >>> decode_put(3, row_of(row_key(3, 0), bytes.fromhex("2a0176 0a016b"))).key
-    b'k'
-    """
-    main, reader, end = main_of(key), FieldReader(message), len(message)
-    name = value = b""
-    numbers = [0] * 7
-    try:
-        while reader.at < end:
-            reader.next_field(end)
-            number = reader.number
-            if number < 7 and reader.wire_type != (LENGTH_DELIMITED if number % 4 == 1 else VARINT):
-                raise WireError
-            if number == 1:
-                name = reader.contents()
-            elif number == 5:
-                value = reader.contents()
-            elif number < 7:
-                found = reader.value
-                numbers[number] = (
-                    found if found < 1 << 60 else (found + _SIGN) % (2 * _SIGN) - _SIGN
-                )
-            reader.at = reader.stop
-    except WireError:
-        raise _invalid("KeyValue", message) from None
-    if is_tombstone(key):
-        return encode_tombstone(name)
-    return encode_put(name, value, numbers[2], main, numbers[4], numbers[6])
 
 
 def decode_event(key: bytes, row: bytes) -> Event:

@@ -106,10 +106,10 @@ class BboltWriter:
         self._file.write(bytes(free * PAGE_SIZE))
         self._next += free
         root = self._write_leaf(self._buckets, BUCKET_FLAG)
-        assert self._pages in (0, root + 1), "the size was too small"
+        assert root + 1 == self._next and self._pages in (0, self._next), "the size was too small"
         if not self._pages:
             self._file.seek(0)
-            self._file.write(_meta_pages(self._next, root))
+            self._file.write(_meta_pages(self._next))
 
     def _write_leaf(self, rows: list[Row], flags: int) -> int:
         elements, offset = BytesWriter(), len(rows) * ELEMENT_BYTES
@@ -136,12 +136,10 @@ class BboltWriter:
         return number
 
 
-def _meta_pages(pages: int, root: int = 0) -> bytes:
-    data = b""
+def _meta_pages(pages: int) -> bytes:
+    data, root = b"", pages - 1
     for txid in range(_META_PAGES):
-        fields = META_FIELDS.pack(
-            *(MAGIC, VERSION, PAGE_SIZE, 0, root or pages - 1, 0, _NO_FREELIST, pages, txid)
-        )
+        fields = META_FIELDS.pack(MAGIC, VERSION, PAGE_SIZE, 0, root, 0, _NO_FREELIST, pages, txid)
         page = HEADER.pack(txid, META, 0, 0) + fields + CHECKSUM.pack(fnv_1a(fields))
         data += page.ljust(PAGE_SIZE, b"\0")
     return data

@@ -32,7 +32,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import msgspec
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.record import message_of, row_of
+from esker.mvcc.record import encode_put, encode_tombstone, message_of
 from esker.mvcc.revision import is_tombstone, main_of, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
@@ -142,6 +142,7 @@ _REVISIONS = {
 _ENABLED, _REVISION = b"authEnabled", b"authRevision"
 
 _pack = msgspec.msgpack.Encoder().encode
+_read_kv = reader(EtcdKeyValue)
 _read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
 _read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
 _read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
@@ -153,11 +154,13 @@ _read_quota, _write_quota = reader(PrefixQuotaRequest), writer(PrefixQuotaReques
 
 def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
     for key, message in rows:
-        row = row_of(key, message)
-        # An empty row only raises the revision (`with_revision`), as the compaction mark does too.
-        # As a put, it would create the same key again with every bump.
-        if message or is_tombstone(key):
-            yield key, row
+        main, kv = main_of(key), _read_kv(message)
+        if is_tombstone(key):
+            yield key, encode_tombstone(kv.key)
+        elif message:
+            # An empty row only raises the revision (`with_revision`), as the compaction mark does
+            # too. As a put, it would create the same key again with every bump.
+            yield key, encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
 
 
 def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:

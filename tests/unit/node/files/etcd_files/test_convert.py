@@ -74,7 +74,7 @@ def test_damaged_rows_are_rejected(tmp_path: Path) -> None:
     damaged = tmp_path / "damaged"
     for good, bad, reason in [
         (leaf.rows[3][0], leaf.rows[3][0].replace(b"_", b"-"), "invalid row key"),
-        (leaf.rows[4][1], b"\xff" * len(leaf.rows[4][1]), "invalid KeyValue"),
+        (leaf.rows[4][1], b"\xff" * len(leaf.rows[4][1]), "unexpected EOF"),
     ]:
         start = leaf.page * 4096
         damaged.write_bytes(data[:start] + data[start:].replace(good, bad, 1))
