@@ -50,6 +50,7 @@ def pages_for(buckets: Iterable[Iterable[tuple[int, int]]]) -> int:
                 pages, children, used = pages + _pages_of(used), children + 1, 0
             used, key_bytes_max = used + size, max(key_bytes_max, key_bytes)
         pages += _pages_of(used)
+        assert key_bytes_max <= 1000, key_bytes_max
         while children > 1:
             children = children // (PAGE_CAPACITY // (ELEMENT_BYTES + key_bytes_max) - 1) + 1
             pages += children

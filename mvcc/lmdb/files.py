@@ -97,6 +97,8 @@ class DatabaseFile:
     def message_sizes(self) -> Iterator[tuple[int, int]]:
         """Yield the sizes of the key and the `message_of` each KEY row, unverified."""
         for key_bytes, size in self._pages.sizes(KEY):
+            if not ROW_KEY_BYTES <= key_bytes <= ROW_KEY_BYTES + 1:
+                raise CorruptionError(f"table {KEY!r} has a key of {key_bytes} bytes")
             yield (
                 key_bytes,
                 size - CHECKSUM_BYTES - (HEAD_BYTES if key_bytes == ROW_KEY_BYTES else 0),

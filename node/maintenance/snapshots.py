@@ -23,8 +23,9 @@ log = logging.getLogger("esker.maintenance")
 
 SNAPSHOTS_MAX = 4
 """Maximum concurrent downloads."""
-GROWTH_FREE_BYTES = 16 << 20
-"""A download fails once the file has grown by more than this, and by more than it still can."""
+RESERVE_BYTES = 64 << 20
+"""The room that a download must leave. The member stops if it cannot extend its files."""
+_NO_ROOM = "the member has too little room for the writes that arrive during a snapshot"
 
 Piece = tuple[bytes, int]
 
@@ -56,7 +57,7 @@ class Snapshots:
                 converting = self._submit(next, pieces, None)  # This runs during the send.
                 yield piece
             if guard.done():
-                raise OSError("the download is too slow: the database would fill the member's disk")
+                raise CopyFailed(_NO_ROOM)
         except (OSError, BackendFailed, CorruptionError) as error:
             if isinstance(error, CorruptionError):
                 self._backend.damaged(error.reason)
@@ -74,8 +75,14 @@ class Snapshots:
             yield from etcd_snapshot(copy.path, copy.head)
 
     async def _guard(self, pieces: Generator[Piece, None, None]) -> None:
-        """Give up before the member runs out of room, even if the client has stopped reading."""
-        backend, size = self._backend, self._backend.size().size
-        while (grown := backend.size().size - size) < GROWTH_FREE_BYTES or grown < backend.room():  # noqa: ASYNC110
+        """Give up before the member runs out of room, even if the client has stopped reading. A
+        file that has grown must also leave room for the defragmentation that shrinks it again.
+        """
+        backend, before = self._backend, self._backend.size().size
+        while True:
+            size, in_use = backend.size()
+            if backend.room() < RESERVE_BYTES + (RESERVE_BYTES + in_use if size > before else 0):
+                break
             await asyncio.sleep(0.1)
+        log.warning("ending a snapshot download", extra={"reason": _NO_ROOM})
         self._submit(pieces.close)

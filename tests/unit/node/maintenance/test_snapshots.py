@@ -15,8 +15,8 @@ import pytest
 
 from esker.bbolt.reader import BboltFile
 from esker.mvcc.errors import CorruptionError
+from esker.mvcc.revision import row_key
 from esker.mvcc.store import Store
-from esker.node.maintenance import snapshots
 from esker.node.maintenance.snapshots import SNAPSHOTS_MAX, Snapshots
 from esker.node.runtime.callbacks import wait_for_callback
 from esker.protocol.errors import CopyFailed, TooManyRequests
@@ -106,8 +106,7 @@ async def test_a_snapshot_has_hardly_any_free_pages(rig: Rig) -> None:
 async def test_a_stalled_download_may_not_fill_the_disk(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1000))
-    monkeypatch.setattr(snapshots, "GROWTH_FREE_BYTES", 50_000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100 << 20))
     rig.fill(20, 100_000)
     await wait_for_callback(rig.backend.force_commit)
     pieces = rig.snapshots.read()
@@ -115,9 +114,28 @@ async def test_a_stalled_download_may_not_fill_the_disk(
     rig.fill(1, 100_000)
     await wait_for_callback(rig.backend.force_commit)
     await eventually(lambda: not rig.backend.info().readers)
-    with pytest.raises(CopyFailed, match="too slow"):
+    with pytest.raises(CopyFailed, match="too little room"):
         [piece async for piece in pieces]
     assert not rig.fatal
+
+
+async def test_a_download_needs_a_reserve(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise each attempt of a slow client could take a little more of it."""
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1 << 20))
+    with pytest.raises(CopyFailed, match="too little room"):
+        await rig.download()
+
+
+@pytest.mark.parametrize("key_bytes", [1041, 2065])
+async def test_a_damaged_key_size_is_reported(rig: Rig, key_bytes: int) -> None:
+    rig.fill(20, 1000)
+    await rig.download()
+    with open(rig.backend.info().path, "r+b") as file:  # noqa: ASYNC230
+        file.seek(file.read().rindex(b"\x11\0" + row_key(10, 0)))
+        file.write(key_bytes.to_bytes(2, "little"))
+    with pytest.raises(CopyFailed, match="key"):
+        await rig.download()
+    await until(lambda: rig.fatal)
 
 
 async def test_a_damaged_row_is_not_sent_and_stops_the_member(rig: Rig) -> None:
