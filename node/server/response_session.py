@@ -8,10 +8,12 @@ from contextlib import aclosing
 from typing import Any
 
 from esker.node.apply.requests import Caller
+from esker.node.codec.json_codec import JsonCodec
 from esker.node.runtime.callbacks import Cancel
 from esker.node.server.calls import Calls
 from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials, Sink
+from esker.protocol.messages import SnapshotResponse
 
 
 class ResponseSession:
@@ -42,10 +44,21 @@ class ResponseSession:
                     # request arrived, and a snapshot would be a copy of that state.
                     self._calls.gate.admit(self._route.method.rpc.access, self._credentials)
                     is_admitted = True
-                self._sink.send([response])
+                self._sink.send(self._split(response))
                 while self._sink.full:
                     self._resumed.clear()
                     await self._resumed.wait()
+
+    def _split(self, response: Any) -> list[Any]:
+        """A snapshot's JSON lines are as short as etcd's. For gRPC, that would slow it by 25%."""
+        if not isinstance(response, SnapshotResponse):
+            return [response]
+        size = 32 << 10 if isinstance(self._route.codec, JsonCodec) else 512 << 10
+        blob, left, version = response.blob, response.remaining_bytes, response.version
+        return [
+            SnapshotResponse(left + max(0, len(blob) - end), blob[end - size : end], version)
+            for end in range(size, len(blob) + size, size)
+        ]
 
     def _ended(self, result: object) -> None:
         self._sink.finish(result if isinstance(result, Exception) else None)

@@ -51,9 +51,6 @@ from esker.protocol.quota_messages import PrefixQuotaRequest, PrefixQuotaRespons
 
 Result = TypeVar("Result")
 
-BLOB_BYTES = 32 << 10
-"""The snapshot data per message, as in etcd."""
-
 ALARMS_MAX = 1000
 """Clients cannot raise more alarms than this. There are two per member, but a client can name
 members that do not exist.
@@ -201,11 +198,7 @@ class MaintenanceService:
         start = time.monotonic()
         async with aclosing(self._database.snapshot()) as pieces:
             async for piece, left in pieces:
-                for end in range(BLOB_BYTES, len(piece) + BLOB_BYTES, BLOB_BYTES):
-                    remaining = left + max(0, len(piece) - end)
-                    yield SnapshotResponse(
-                        remaining, piece[end - BLOB_BYTES : end], STORAGE_VERSION
-                    )
+                yield SnapshotResponse(left, piece, STORAGE_VERSION)
         self._histograms.snapshot.observe(time.monotonic() - start)
 
 
