@@ -135,7 +135,7 @@ class Rig(ExitStack):
         """Wait until every member has applied and stored what was written."""
         for member in cluster:
             member.connect(LIMIT_SECONDS).get(b"probe")
-        time.sleep(0.5)
+        time.sleep(1.5)
 
     def per_request(self, requests: float, seconds: float, cpu: float) -> None:
         """`seconds` is the time of the whole run, so the first figure is the inverse rate."""
