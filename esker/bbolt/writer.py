@@ -29,7 +29,8 @@ from esker.bbolt.layout import (
 )
 
 PAGE_SIZE: Final = 4096
-PAGE_CAPACITY: Final = PAGE_SIZE - 16
+_HEADER_BYTES: Final = 16
+PAGE_CAPACITY: Final = PAGE_SIZE - _HEADER_BYTES
 _META_PAGES: Final = 2
 _NO_FREELIST: Final = (1 << 64) - 1
 """As in etcd's own files. bbolt takes the pages that nothing refers to as free."""
@@ -63,7 +64,8 @@ def _ends_leaf(used: int, size: int) -> bool:
 
 
 def _pages_of(payload_bytes: int) -> int:
-    return (payload_bytes - PAGE_CAPACITY - 1) // PAGE_SIZE + 2
+    """Return the pages that a header and this payload take."""
+    return (_HEADER_BYTES + payload_bytes + PAGE_SIZE - 1) // PAGE_SIZE
 
 
 class BboltWriter:

@@ -70,7 +70,7 @@ class Snapshots:
             await asyncio.shield(self._submit(pieces.close))
 
     def _pieces(self) -> Generator[Piece, None, None]:
-        """Only the thread may advance or close this, so that it never does both at once."""
+        """Advance and close this only in the snapshot thread, so that the two never overlap."""
         with closing(self._backend.open_copy()) as copy:
             yield from etcd_snapshot(copy.path, copy.head)
 

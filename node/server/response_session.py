@@ -50,7 +50,7 @@ class ResponseSession:
                     await self._resumed.wait()
 
     def _split(self, response: Any) -> list[Any]:
-        """A snapshot's JSON lines are as short as etcd's. For gRPC, that would slow it by 25%."""
+        """Cut a snapshot into messages: as small as etcd's in JSON, larger and faster in gRPC."""
         if not isinstance(response, SnapshotResponse):
             return [response]
         size = 32 << 10 if isinstance(self._route.codec, JsonCodec) else 512 << 10
