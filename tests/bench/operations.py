@@ -132,7 +132,7 @@ def repair(rig: Rig, keys: int, value_bytes: int = 1000) -> None:
         _until(lambda: all_vote(cluster))
 
 
-@row("switch from etcd with {:,} keys of 5 kB", 100, 20_000, 200_000, rival="")
+@row("switch from etcd with {:,} keys of 5 kB", 100, 20_000, rival="")
 def switch(rig: Rig, keys: int) -> None:
     """From SIGTERM for all of etcd's members until the next write."""
     rig.side = "etcd"
