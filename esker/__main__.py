@@ -1,6 +1,7 @@
 """The program `esker`: one member of a cluster, or with `local` a whole cluster on this machine."""
 
 import os
+import signal
 import sys
 
 
@@ -15,6 +16,13 @@ def main() -> None:
         from esker.process.local import main as run_cluster
 
         sys.exit(run_cluster(sys.argv[2:]))
+    if sys.argv[1:2] == ["rehearse"]:
+        from esker.rehearsal.command import main as rehearse
+
+        rehearse(sys.argv[2:], "esker rehearse")
+    if sys.argv[1:2] != ["recover"]:
+        # Until the member has its handler, which is after the imports.
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
     from esker.node.__main__ import main as run_member
 
     run_member()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import shlex
 import struct
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -19,6 +20,7 @@ import msgspec
 from esker.analyzer.changes import BadRow, Change, Row, esker_changes, etcd_changes, main_of
 from esker.analyzer.truncation import TruncatedFile, check_complete, digests, is_lmdb
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
+from esker.encryption import is_encrypted
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
 from esker.mvcc.lmdb.pages import PageFile
@@ -222,6 +224,9 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
             with _open_member(path) as environment:
                 yield EskerFile(environment, half, MEMBER_ROWS_PER_READ)
             return
+        if is_encrypted(path):
+            command = f"age -d -i KEY_FILE {shlex.quote(path)} | zstd -d -o plain.db"
+            raise SourceError(f"{path} is encrypted. Decrypt it with `{command}`")
         check_complete(path)
         with open(path, "rb", buffering=0) as file:
             if is_bbolt(head := file.read(_HEAD_BYTES)):

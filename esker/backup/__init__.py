@@ -1,7 +1,7 @@
 """Continuous backup and point-in-time restore, through the public API of esker or etcd.
 
-A backup consists of generations. A generation is one unbroken history of one cluster: a chain of
-change files, and snapshots from which the chain can be replayed.
+A backup consists of generations. A generation is an unbroken chain of one cluster's change files,
+with snapshots from which the chain can be replayed.
 
     changes     (10,14] (14,19] (19,19] (19,31] (31,40] ...      one per second, from a watch
     snapshots      12                      27                    one per hour
@@ -14,7 +14,8 @@ starts a new one.
 Generations that follow from one another form an epoch. A new epoch begins when the cluster has gone
 backwards or was replaced. Only a person can know which epoch has the right data, so retention never
 deletes another epoch, and a restore never chooses among them. Within an epoch, retention keeps the
-last state before every gap, since nobody saw what happened in it.
+last state before every gap, since nobody saw what happened in it. Users choose by generation, so
+messages and the manual do not speak of epochs.
 
     destination   where files are stored: a directory or S3
     files         their names and contents

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import NamedTuple, Self
 
 from esker.backup.destination import Destination, open_destination
-from esker.backup.errors import BackupError, BadBackupFile
+from esker.backup.errors import BackupError, BadBackupFile, MissingKey
 from esker.backup.files import (
     CHANGES,
     SNAPSHOTS,
@@ -27,6 +27,7 @@ from esker.backup.files import (
     unpack_changes,
 )
 from esker.backup.moments import Moment, show_time
+from esker.encryption import NO_KEYS, Keys
 
 HOLE_SECONDS = 30
 """With no file for longer than this, the backup does not know when its revisions were written."""
@@ -43,7 +44,7 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True)
 class Generation:
-    """One history of one cluster. Both lists are sorted by revision."""
+    """An unbroken run of one cluster's files. Both lists are sorted by revision."""
 
     name: str
     snapshots: list[File]
@@ -73,6 +74,13 @@ class Generation:
     def current_at(self) -> float:
         """When it was last up to date, in Unix seconds; 0 if never."""
         return max((f.time for f in self.snapshots + self.changes if not f.late), default=0)
+
+    @property
+    def newest_files(self) -> list[File]:
+        """The files that its latest point is restored from, and is continued from."""
+        snapshot = self.snapshots[-1:]
+        since = (snapshot[0].last, snapshot[0].time) if snapshot else (0, 0)
+        return snapshot + [file for file in self.changes if (file.last, file.time) >= since]
 
     def without(self, names: Collection[str]) -> Self:
         return replace(
@@ -185,9 +193,9 @@ class Catalog:
     everything: list[Generation]
 
     @classmethod
-    def read(cls, url: str, generation: str = "") -> Self:
+    def read(cls, url: str, generation: str = "", keys: Keys = NO_KEYS) -> Self:
         """List a destination, selecting only `generation` if given. Raises BackupError if empty."""
-        destination = open_destination(url)
+        destination = open_destination(url, keys)
         found = read_generations(destination)
         generations = [each for each in found if generation in ("", each.name)]
         if generation and not generations:
@@ -288,7 +296,7 @@ class Catalog:
             return f"the changes after revision {reached} are missing"
         try:
             name = unpack_changes(following, fetch_changes(self.destination, following)).previous
-        except BadBackupFile as error:
+        except (BadBackupFile, MissingKey) as error:
             return f"the changes after revision {reached} are missing, and {error}"
         return f"{name} is missing (the gap is from revision {reached + 1} to {following.after})"
 

@@ -26,6 +26,7 @@ from contextlib import suppress
 from typing import IO, NamedTuple
 
 from esker.backup.catalog import Catalog, Point, latest_restorable
+from esker.backup.destination import Destination
 from esker.backup.files import epoch_of
 from esker.backup.live_keys import LiveKeys, side_by_side, summarize
 from esker.backup.rebuild import open_history, snapshot_changes
@@ -170,34 +171,38 @@ def _compare(
     return ""
 
 
-def describe_gap_after(url: str, point: Point, *, may_delete: bool) -> str:
+def describe_gap_after(destination: Destination, point: Point, *, may_delete: bool) -> str:
     """Tell the operator why `point`, the last state of an earlier generation, is being kept."""
     generation = f"--generation={point.generation.name}"
-    compare = ["eskerctl", "undo", "--all", "--dry-run", f"--to={point.revision}"]
+    undo = ["undo", "--all", "--dry-run", f"--to={point.revision}", "--backup"]
     text = (
         f"the backup has a gap after {point}, and keeps that state in case the cluster"
-        f" lost data. `{shlex.join([*compare, '--backup', url, generation])}`, with the"
+        f" lost data. `{_command(undo, destination, generation)}`, with the"
         " cluster's --endpoints and login, lists the keys that have changed since, with missing"
         " leased ones as skipped. To put a whole prefix back as it was then, give it instead of"
         " --all and --dry-run"
     )
     if may_delete:
-        delete = shlex.join(["eskerctl", "backup", "delete", url, generation])
+        delete = _command(["backup", "delete"], destination, generation)
         text += f". If none was lost, and you need no point before the gap, run `{delete}`"
     return text
 
 
-def describe_epochs(url: str) -> str:
+def describe_epochs(destination: Destination) -> str:
     """Tell the operator that the destination has several epochs."""
-    restore = shlex.join(["eskerctl", "backup", "restore", url, "restored.db"])
+    restore = _command(["backup", "restore"], destination, "restored.db")
     return (
-        "the cluster has gone backwards or was replaced, and the backup keeps what it had before."
-        f" If that was unintended, data is missing: `{restore}` shows the keys of each history"
+        "the cluster has gone backwards or was replaced, and the backup keeps the generations from"
+        f" before that. If it was unintended, data is missing: `{restore}` shows the keys of each"
     )
 
 
-def advise_deletion(url: str, generations: Iterable[str], current: str) -> str:
+def advise_deletion(destination: Destination, generations: Iterable[str], current: str) -> str:
     """Say how to delete the other epochs. `current` must be known to match the running cluster."""
     others = [f"--generation={name}" for name in generations if epoch_of(name) != epoch_of(current)]
-    delete = shlex.join(["eskerctl", "backup", "delete", url, *others])
+    delete = _command(["backup", "delete"], destination, *others)
     return f"If the cluster now has the right data, as after a restore or a move, run `{delete}`"
+
+
+def _command(words: list[str], destination: Destination, *rest: str) -> str:
+    return shlex.join(["eskerctl", *words, destination.url, *rest, *destination.keys.option])

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import IO, Protocol
 
 from esker.backup.errors import BackupError, BadBackupFile, DestinationError
+from esker.encryption import NO_KEYS, Keys
 from esker.snapshots.files import sync_directory_if_possible
 
 _CHUNK_BYTES = 1 << 20
@@ -22,9 +23,12 @@ _PART_SUFFIX = ".esker-backup-part"
 class Destination(Protocol):
     """Names are relative paths with slashes. All methods are thread-safe and raise
     DestinationError.
+
+    `keys` are for the contents of its files, which `esker.backup.files` encrypts and decrypts.
     """
 
     url: str
+    keys: Keys
 
     def names(self, folder: str = "", after: str = "") -> Iterator[str]:
         """Yield the files below `folder` whose names sort after `after`, at any depth and in any
@@ -54,7 +58,7 @@ class Destination(Protocol):
         """
 
 
-def open_destination(url: str) -> Destination:
+def open_destination(url: str, keys: Keys = NO_KEYS) -> Destination:
     """Return the destination for a path or an `s3://BUCKET/PREFIX` URL, without accessing it."""
     if url.startswith("s3://"):
         try:
@@ -64,17 +68,17 @@ def open_destination(url: str) -> Destination:
             if getattr(sys, "frozen", False):
                 problem = "this executable has no S3 support. Use the container image or Python"
             raise BackupError(f"{problem}: pip install 'esker[s3]'") from error
-        return Bucket(url)
+        return Bucket(url, keys)
     if "://" in url or not url:
         raise BackupError(f"{url!r} is neither a directory nor s3://BUCKET/PREFIX")
-    return Directory(url)
+    return Directory(url, keys)
 
 
 class Directory:
     """A destination in the file system. It is created by the first write."""
 
-    def __init__(self, path: str) -> None:
-        self.url = path
+    def __init__(self, path: str, keys: Keys = NO_KEYS) -> None:
+        self.url, self.keys = path, keys
         self._root = Path(path)
         self._unfinished = self._root / "unfinished"
 

@@ -19,6 +19,12 @@ class BadBackupFile(BackupError):
         self.name = name
 
 
+class MissingKey(BackupError):
+    """A file is encrypted with a key that is not at hand. That says nothing about the file or the
+    cluster, so it must never start a new generation.
+    """
+
+
 class UnknownTime(BackupError):
     """A time cannot be translated into a revision. The message says what to do instead."""
 

@@ -6,6 +6,9 @@
 GENERATION is TIME_CLUSTERID_EPOCH. AUTH is the auth revision, as in `auth7`, or `open7` if
 authentication is disabled. Times are UTC. CHECKSUM is the start of the SHA-256 of the compressed
 file. A change file holds the revisions (AFTER, LAST], all committed before its TIME.
+
+An encrypted file's name ends in `.zst.KEY.age` instead, where KEY is the name of its key (see
+`esker.encryption`), and its CHECKSUM covers the encrypted bytes.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import hashlib
 import re
 import tempfile
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from io import BytesIO
 from itertools import islice
@@ -23,7 +27,8 @@ import msgspec
 import zstandard
 
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, BadBackupFile
+from esker.backup.errors import BackupError, BadBackupFile, MissingKey
+from esker.encryption import NAME, NO_KEYS, EncryptionError, Keys, chunks_of
 
 FORMAT = 1
 SNAPSHOTS, CHANGES = "snapshots", "changes"
@@ -34,7 +39,7 @@ _GENERATION = re.compile(rf"{_TIME}_([0-9a-f]+)_[0-9a-f]{{4,}}")
 _NAME = re.compile(
     rf"{_GENERATION.pattern}/(?:{SNAPSHOTS}|{CHANGES})/(?P<time>{_TIME})"
     rf"_(?:(?P<after>\d+)-)?(?P<last>\d+)(?P<late>_late)?(?:_(?P<access>auth|open)(?P<auth>\d+))?"
-    rf"_[0-9a-f]{{{_CHECKSUM_DIGITS}}}(\.db)?\.zst"
+    rf"_[0-9a-f]{{{_CHECKSUM_DIGITS}}}(\.db)?\.zst(?:\.(?P<key>{NAME})\.age)?"
 )
 
 
@@ -112,7 +117,8 @@ class File(NamedTuple):
     """What a file's name says. A snapshot's `after` equals its `last`.
 
     `time` is in Unix seconds. Unless the file is `late`, `last` was the cluster's revision at that
-    time, or about a second before. Only a snapshot has `auth`.
+    time, or about a second before. Only a snapshot has `auth`. `key` is empty unless the file is
+    encrypted.
     """
 
     after: int
@@ -121,6 +127,7 @@ class File(NamedTuple):
     late: bool
     name: str
     auth: Auth = Auth()
+    key: str = ""
 
 
 def parse_name(name: str) -> File | None:
@@ -130,7 +137,8 @@ def parse_name(name: str) -> File | None:
         return None
     time, last = datetime.fromisoformat(found["time"]).timestamp(), int(found["last"])
     auth = Auth(int(found["auth"] or 0), found["access"] == "auth")
-    return File(int(found["after"] or last), last, time, bool(found["late"]), name, auth)
+    after, key = int(found["after"] or last), found["key"] or ""
+    return File(after, last, time, bool(found["late"]), name, auth, key)
 
 
 def list_files(
@@ -170,26 +178,34 @@ def epoch_of(generation: str) -> Epoch:
     return Epoch(int(generation.split("_")[2], 16), cluster_of(generation))
 
 
-def pack_changes(generation: str, changes: Changes, now: float, *, late: bool) -> tuple[str, bytes]:
+def pack_changes(
+    generation: str, changes: Changes, now: float, *, late: bool, keys: Keys = NO_KEYS
+) -> tuple[str, bytes]:
     """Return the name and contents of a change file."""
-    data = zstandard.compress(msgspec.msgpack.encode(changes))
+    data = keys.encrypt(zstandard.compress(msgspec.msgpack.encode(changes)))
     covers = f"{changes.after}-{changes.last}{'_late' if late else ''}"
-    return f"{generation}/{CHANGES}/{_stamp(now)}_{covers}_{_checksum(BytesIO(data))}.zst", data
+    name = f"{_stamp(now)}_{covers}_{_checksum(BytesIO(data))}{_suffix(keys)}"
+    return f"{generation}/{CHANGES}/{name}", data
 
 
 def fetch_changes(destination: Destination, file: File) -> bytes:
-    """Download and verify a change file, for `unpack_changes`. Raises BadBackupFile."""
-    data = BytesIO()
-    _fetch(destination, file, data)
+    """Download, verify and decrypt a change file, for `unpack_changes`.
+
+    Raises BadBackupFile and MissingKey.
+    """
+    stored, data = BytesIO(), BytesIO()
+    with _decoding(file):
+        _fetch(destination, file, stored)
+        if not file.key:
+            return stored.getvalue()
+        destination.keys.decrypt(stored, data.write, file.name)
     return data.getvalue()
 
 
 def unpack_changes(file: File, data: bytes) -> Changes:
     """Raises BadBackupFile if the file was renamed, and BackupError if its format is newer."""
-    try:
+    with _decoding(file):
         changes = msgspec.msgpack.decode(zstandard.decompress(data), type=Changes)
-    except (zstandard.ZstdError, msgspec.DecodeError) as error:
-        raise BadBackupFile(file.name, f"cannot be decoded: {error}") from error
     if changes.format > FORMAT:
         raise BackupError(f"{file.name} was written by a newer release: upgrade eskerctl")
     if (changes.after, changes.last) != (file.after, file.last):
@@ -206,29 +222,44 @@ def store_snapshot(
     *,
     auth: Auth,
 ) -> File:
-    with tempfile.TemporaryFile() as compressed:
+    with tempfile.TemporaryFile() as packed:
         source.seek(0)
-        zstandard.ZstdCompressor().copy_stream(source, compressed)
+        destination.keys.pack(chunks_of(source), packed)
         state = f"{revision}_{'auth' if auth.enabled else 'open'}{auth.revision}"
-        name = f"{generation}/{SNAPSHOTS}/{_stamp(now)}_{state}_{_checksum(compressed)}.db.zst"
-        compressed.seek(0)
-        destination.write(name, compressed)
+        name = f"{generation}/{SNAPSHOTS}/{_stamp(now)}_{state}_{_checksum(packed)}.db"
+        name += _suffix(destination.keys)
+        packed.seek(0)
+        destination.write(name, packed)
     stored = parse_name(name)
     assert stored is not None, name
     return stored
 
 
 def fetch_snapshot(destination: Destination, file: File, target: IO[bytes] | None) -> None:
-    """Download and verify a snapshot, and decompress it into `target`. Raises BadBackupFile."""
-    with tempfile.TemporaryFile() as compressed:
-        _fetch(destination, file, compressed)
-        if target is not None:
-            compressed.seek(0)
-            try:
-                zstandard.ZstdDecompressor().copy_stream(compressed, target)
-            except zstandard.ZstdError as error:
-                raise BadBackupFile(file.name, f"cannot be decoded: {error}") from error
+    """Download and verify a snapshot, and unpack it into `target`.
+
+    Raises BadBackupFile and MissingKey.
+    """
+    with tempfile.TemporaryFile() as packed, _decoding(file):
+        _fetch(destination, file, packed)
+        if target is not None and file.key:
+            destination.keys.unpack(packed, target, file.name)
+        elif target is not None:
+            zstandard.ZstdDecompressor().copy_stream(packed, target)
             target.flush()
+
+
+def require_keys(destination: Destination, files: Iterable[File]) -> None:
+    """Raise MissingKey unless the destination's keys open all these files."""
+    url, keys = destination.url, destination.keys
+    if missing := sorted({file.key for file in files} - {"", *keys.names}):
+        problem = f"{url} has files that are encrypted with the key {missing[0]}..."
+        if not keys:
+            raise MissingKey(f"{problem} Give that key in --key-file")
+        raise MissingKey(
+            f"{problem}, but {keys.path} has only {'..., '.join(keys.names)}... If you have"
+            " replaced the key, keep the old one in that file, below the new one"
+        )
 
 
 def delete_files(destination: Destination, files: Iterable[File]) -> None:
@@ -238,9 +269,24 @@ def delete_files(destination: Destination, files: Iterable[File]) -> None:
 
 
 def _fetch(destination: Destination, file: File, target: IO[bytes]) -> None:
+    """Leaves `target` at its start."""
+    require_keys(destination, [file])
     destination.read(file.name, target)
     if f"_{_checksum(target)}." not in file.name:
         raise BadBackupFile(file.name, "is truncated or altered")
+    target.seek(0)
+
+
+@contextmanager
+def _decoding(file: File) -> Iterator[None]:
+    try:
+        yield
+    except (EncryptionError, zstandard.ZstdError, msgspec.DecodeError) as error:
+        raise BadBackupFile(file.name, f"cannot be decoded: {error}") from error
+
+
+def _suffix(keys: Keys) -> str:
+    return f".zst.{keys.current}.age" if keys else ".zst"
 
 
 def _checksum(file: Any) -> str:

@@ -2,7 +2,8 @@
 files that have expired.
 
 What is due follows from the destination's listing, so neither a restart nor a second process causes
-extra snapshots. A snapshot is also due when users or roles have changed, since only it has them.
+extra snapshots. A snapshot is also due when users or roles have changed, since only it has them,
+and when the key has, so that the files of the old key can expire.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import IO, NoReturn
 from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.continuity import advise_deletion, compare_with_snapshot, describe_epochs
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, DestinationError
+from esker.backup.errors import BackupError, DestinationError, MissingKey
 from esker.backup.files import (
     SNAPSHOTS,
     UNKNOWN_AUTH,
@@ -112,10 +113,8 @@ class Keeper:
         self._status.epochs = count
         if count > 1 and is_due:
             self._next_reminder = time.monotonic() + REMINDER_SECONDS
-            url = self._destination.url
-            log.error(
-                "%s. %s", describe_epochs(url), advise_deletion(url, names, source.generation)
-            )
+            deletion = advise_deletion(self._destination, names, source.generation)
+            log.error("%s. %s", describe_epochs(self._destination), deletion)
 
     def _list_if_complete(self, source: Source) -> Generation | None:
         """Return the generation's recent files, or record that some have been lost.
@@ -137,8 +136,9 @@ class Keeper:
     def _snapshot_if_due(self, source: Source, generation: Generation) -> float:
         """Return the seconds until one may be due."""
         # A snapshot from the future, after a change of the clock, must not postpone the next one.
-        past = (file for file in generation.snapshots if file.time <= time.time())
-        newest = self._status.snapshot = max(past, default=None)
+        past = [file for file in generation.snapshots if file.time <= time.time()]
+        self._status.snapshot = max(past, default=None)
+        newest = max((f for f in past if f.key == self._destination.keys.current), default=None)
         left = newest.time + self._interval - time.time() if newest else 0
         wanted = Auth(enabled=True) if source.auth == UNKNOWN_AUTH else source.auth
         if newest and left > 0 and newest.auth.covers(wanted):
@@ -201,6 +201,8 @@ class Keeper:
         catalog = Catalog(self._destination, [generation], [generation])
         try:
             difference = compare_with_snapshot(catalog, Point(generation, revision), snapshot)
+        except MissingKey:
+            raise
         except BackupError as error:
             self._failed_comparisons += 1
             may_pass = isinstance(error, DestinationError) and status.may_retry_reading()

@@ -34,6 +34,7 @@ from esker.backup.moments import show_time
 from esker.bbolt.layout import Row
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.bbolt.writer import BboltWriter
+from esker.encryption import NO_KEYS, Keys
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
 from esker.node.apply.schema import CLUSTER, QUOTA
 from esker.node.files.etcd_files.convert import append_digest
@@ -45,7 +46,7 @@ from esker.node.files.etcd_files.rows import (
     with_revision,
 )
 from esker.protocol.codec.descriptors import protobuf_class
-from esker.snapshots.files import atomic_write
+from esker.snapshots.files import atomic_write, encrypting
 from esker.snapshots.reporter import SILENT, Reporter
 
 Result = TypeVar("Result")
@@ -343,6 +344,7 @@ def write_snapshot(
     bump: int,
     lease_ttl: int = UNKNOWN_TTL_SECONDS,
     old_auth: bool = False,
+    keys: Keys = NO_KEYS,
     reporter: Reporter = SILENT,
 ) -> Restored:
     """Durably write `point` as a snapshot in etcd's format, with the history that the cluster had.
@@ -350,7 +352,7 @@ def write_snapshot(
     With `bump`, the revision becomes that much higher than any in the backup, and all history is
     compacted. If users or roles have changed since the snapshot, they come from a later one. If
     there is none, this raises StaleAuth unless `old_auth`. On BackupError or OSError, `path` is not
-    created.
+    created. With `keys`, it is encrypted.
     """
     with open_history(catalog, point, reporter) as history, atomic_write(path) as part:
         wanted, source = history.tail.auth, history.base._replace(auth=history.auth)
@@ -367,10 +369,11 @@ def write_snapshot(
             elif wanted.enabled and not old_auth:
                 raise stale_auth(history.auth, f"the snapshot from {show_time(source.time)}")
         revision, members = catalog.highest + bump if bump else point.revision, history.members()
-        with open(part, "wb") as file:
-            os.fchmod(file.fileno(), 0o600)
-            history.write(file, revision if bump else history.compacted, buckets, reporter)
-        append_digest(part)
+        with encrypting(part, keys) as plain:
+            with open(plain, "wb") as file:
+                os.fchmod(file.fileno(), 0o600)
+                history.write(file, revision if bump else history.compacted, buckets, reporter)
+            append_digest(plain)
     return Restored(revision, source.time, source.auth, wanted, guessed, members)
 
 

@@ -26,6 +26,7 @@ from botocore.parsers import ResponseParserError
 from urllib3.exceptions import HTTPError
 
 from esker.backup.errors import BadBackupFile, DestinationError
+from esker.encryption import NO_KEYS, Keys
 
 log = logging.getLogger(__name__)
 
@@ -62,8 +63,8 @@ _ONE_PART_AT_A_TIME = TransferConfig(use_threads=False)
 class Bucket:
     """See `Destination`. Objects get no ACL, so they are as private as the bucket."""
 
-    def __init__(self, url: str) -> None:
-        self.url = url
+    def __init__(self, url: str, keys: Keys = NO_KEYS) -> None:
+        self.url, self.keys = url, keys
         self._bucket, _, prefix = url.removeprefix("s3://").partition("/")
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
         with self._errors("use"):

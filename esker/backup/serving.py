@@ -5,6 +5,7 @@
 The parameters are options of `eskerctl backup restore`, and may be left out. A snapshot has all
 secrets, so only a member gets one. It proves that as it does to a peer: with a certificate for the
 host of one of the endpoints or, without TLS, by connecting from that host's address.
+Members keep all data in the clear, so they get it decrypted, and need no key.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
+from esker.backup.destination import Destination
 from esker.client.settings import Settings, parse_endpoints
 from esker.node.net.tls import certificate_of, is_valid_for
 from esker.node.runtime.children import run_child
@@ -33,7 +35,9 @@ _CHUNK_BYTES = 1 << 20
 class SnapshotServer:
     """`settings` are those with which the backup reaches the cluster. `eskerctl` is a command."""
 
-    def __init__(self, destination: str, settings: Settings, eskerctl: Sequence[str]) -> None:
+    def __init__(
+        self, destination: Destination, settings: Settings, eskerctl: Sequence[str]
+    ) -> None:
         """Raises OSError if the cluster uses TLS, and the files for that are missing."""
         addresses = [settings.address_of(each) for each in parse_endpoints(settings.endpoints)]
         self._destination = destination
@@ -101,7 +105,8 @@ class SnapshotServer:
     async def _restore(self, path: str, options: Sequence[str]) -> None:
         """Run the command that an operator would, so that its rules and its advice apply."""
         # The member bumps the revision itself.
-        arguments = ["backup", "restore", self._destination, path, "--bump-revision=0", *options]
+        arguments = ["backup", "restore", self._destination.url, path, "--bump-revision=0"]
+        arguments += ["--plain", *self._destination.keys.option, *options]
         done = await run_child([*self._eskerctl, *arguments])
         if done.status:
             log.error("cannot serve a snapshot: %s", done.reason)

@@ -30,7 +30,7 @@ from esker.backup.auth import ROOT_ADVICE, AuthReader
 from esker.backup.catalog import Catalog, Generation, read_generations
 from esker.backup.continuity import find_discontinuity, has_restarted
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, BadBackupFile, DestinationError
+from esker.backup.errors import BackupError, BadBackupFile, DestinationError, MissingKey
 from esker.backup.files import (
     UNKNOWN_AUTH,
     Auth,
@@ -41,6 +41,7 @@ from esker.backup.files import (
     fetch_changes,
     new_generation,
     pack_changes,
+    require_keys,
     unpack_changes,
 )
 from esker.backup.status import Source, Status
@@ -86,11 +87,11 @@ _Stream = BlockingCall[m.WatchRequest, m.WatchResponse]
 _encode_pair = writer(KeyValue)
 
 
-class HistoryBroken(Exception):
+class GenerationEnded(Exception):
     """The generation cannot be continued. The message says why."""
 
 
-class WentBackwards(HistoryBroken):
+class WentBackwards(GenerationEnded):
     """The cluster contradicts the generation."""
 
 
@@ -135,7 +136,8 @@ class Shipper:
         self._epoch_min = 0
 
     def run(self) -> NoReturn:
-        """Run until interrupted. Raises Error if the cluster rejects the first attempt.
+        """Run until interrupted. Raises Error if the cluster rejects the first attempt, and
+        MissingKey.
 
         The client's own watch would resume without looking, so this loop moves between members.
         """
@@ -144,7 +146,7 @@ class Shipper:
             rounds = self._status.rounds
             try:
                 self._follow(self._client.at(endpoint), endpoint)
-            except HistoryBroken as error:
+            except GenerationEnded as error:
                 self._end_generation(error)
             except Error as error:
                 if self._is_lockout(error):
@@ -209,7 +211,7 @@ class Shipper:
                 source = Source(chain.generation, endpoint)
                 self._ship(member, chain, watch, source, header)
         except Compacted as error:
-            raise HistoryBroken(
+            raise GenerationEnded(
                 f"the backup is at revision {chain.pending.last}, but the history up to"
                 f" {error.compact_revision} has been compacted"
             ) from error
@@ -230,7 +232,7 @@ class Shipper:
     ) -> str:
         """Like `find_discontinuity`, but a failure that lasts must not stop the backup for good.
 
-        Raises HistoryBroken if the backup's files are unusable. If only TMPDIR is, the generation
+        Raises GenerationEnded if the backup's files are unusable. If only TMPDIR is, the generation
         continues, because a new one would need room for a snapshot. Its next snapshot is compared
         before anything expires.
         """
@@ -241,10 +243,12 @@ class Shipper:
                 raise
             log.warning("continuing without comparing the cluster with the backup: %s", error)
             return ""
+        except MissingKey:
+            raise
         except BackupError as error:
             if isinstance(error, DestinationError) and self._status.may_retry_reading():
                 raise
-            raise HistoryBroken(
+            raise GenerationEnded(
                 f"the cluster cannot be compared with the backup: {error}"
             ) from error
 
@@ -289,7 +293,7 @@ class Shipper:
             if reason := self._status.doubts.get(chain.generation):
                 raise WentBackwards(reason)
             if reason := self._status.damaged.get(chain.generation):
-                raise HistoryBroken(reason)
+                raise GenerationEnded(reason)
 
     def _confirm_auth(self, member: BlockingClient, chain: _Chain, reader: AuthReader) -> Auth:
         """Ask after the changes have arrived, so that no secret is filed under an earlier state.
@@ -303,7 +307,7 @@ class Shipper:
         pending.auth, pending.auth_confirmed = auth, True
         return auth
 
-    def _end_generation(self, error: HistoryBroken) -> None:
+    def _end_generation(self, error: GenerationEnded) -> None:
         assert self._chain is not None
         log.warning("starting a new generation: %s", error)
         name, self._chain = self._chain.generation, None
@@ -315,6 +319,9 @@ class Shipper:
         """Return the end of this cluster's newest generation, or else a new generation."""
         cluster_id, everything = self._probe(member).cluster_id, read_generations(self._destination)
         own = [each for each in everything if each.cluster_id == cluster_id]
+        # Also for a new cluster: it must not go on in the clear, or with a key given by mistake.
+        for each in (own or everything)[-1:]:
+            require_keys(self._destination, each.newest_files)
         own = [each for each in own if self._epoch_min <= each.epoch.number == own[-1].epoch.number]
         epoch = max([self._epoch_min, *(each.epoch.number + 1 for each in everything)])
         if own:
@@ -333,7 +340,7 @@ class Shipper:
                 restarted = has_restarted(self._client, own[-1].current_at)
                 try:
                     reason = self._find_discontinuity(catalog, member, restarted=restarted)
-                except HistoryBroken as error:
+                except GenerationEnded as error:
                     log.warning("starting a new generation: %s", error)
                     chain, reason = None, ""
             if reason:
@@ -411,7 +418,8 @@ class Shipper:
             pending.more_ttls = bool(chain.lookups) or chain.lost_lookups
             pending.compacted = self._compacted
             pending.snapshot = self._status.snapshot_name(chain.generation)
-            name, data = pack_changes(chain.generation, pending, now, late=not current)
+            keys = self._destination.keys
+            name, data = pack_changes(chain.generation, pending, now, late=not current, keys=keys)
             self._backlog.append((name, data))
             if pending.changes:
                 pending.previous = name
@@ -530,7 +538,7 @@ class _Watch:
     def receive(self, deadline: float, revision: int) -> None:
         """Receive until `deadline`, and up to a round longer if `revision` has not arrived.
 
-        Raises HistoryBroken, or Error if the stream ends.
+        Raises GenerationEnded, or Error if the stream ends.
         """
         size = 0
         for response in _responses(self._stream, deadline):
@@ -551,7 +559,7 @@ class _Watch:
                 if pending.anchor not in (None, seen):
                     if pending.last == self._compacted:
                         # Older releases of etcd drop the deletes of the compaction revision.
-                        raise HistoryBroken(f"revision {pending.last} has been compacted")
+                        raise GenerationEnded(f"revision {pending.last} has been compacted")
                     raise WentBackwards(f"revision {pending.last} is not the one in the backup")
                 pending.anchor, self._verified = seen, True
                 if revision == pending.last:

@@ -49,7 +49,7 @@ class Status:
     - `epochs`: how many the destination has.
     - `backed_up_at`, `revision`: the latest point that can be restored, or the start time.
     - `rounds`: how often the watch was found up to date.
-    - `generations`: how often the history was broken.
+    - `generations`: how often a new one had to be started.
     """
 
     started: bool = False
@@ -135,7 +135,7 @@ class Status:
         )
         yield GaugeMetricFamily(
             "esker_backup_epochs",
-            "Unrelated histories in the destination. Above 1, the cluster has gone backwards.",
+            "Above 1, the backup keeps generations from before the cluster went backwards.",
             self.epochs,
         )
         yield CounterMetricFamily(

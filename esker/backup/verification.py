@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Iterator
 from typing import IO, NamedTuple
 
@@ -31,13 +32,14 @@ from esker.backup.continuity import (
     live_digests,
 )
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, BadBackupFile
+from esker.backup.errors import BackupError, BadBackupFile, MissingKey
 from esker.backup.files import (
     UNKNOWN_AUTH,
     Auth,
     File,
     fetch_changes,
     fetch_snapshot,
+    require_keys,
     unpack_changes,
 )
 from esker.backup.live_keys import LiveKeys
@@ -88,8 +90,10 @@ def verify(
     """Yield the verdicts. Changes nothing.
 
     Without a `client`, only the files are checked, however old they are. If the cluster is not
-    required and cannot be read, they must be recent.
+    required and cannot be read, they must be recent. Raises MissingKey unless the keys open the
+    latest point.
     """
+    require_keys(catalog.destination, catalog.generations[-1].newest_files)
     present = _Present(Verdict("cluster", SKIPPED, "--generation checks only the files"))
     with tempfile.TemporaryFile() as spool:
         if client is not None:
@@ -103,25 +107,43 @@ def verify(
         verdicts = list(_check(catalog, present, spool, reporter))
     # Unless the newest generation is a good backup of the running cluster, keep the others.
     may_delete = present.auth is not None and all(each.result != FAILED for each in verdicts)
-    yield from _check_history(catalog, may_delete=may_delete)
+    yield from _check_generations(catalog, may_delete=may_delete)
+    yield from _check_encryption(catalog)
     yield from verdicts
 
 
-def _check_history(catalog: Catalog, *, may_delete: bool) -> Iterator[Verdict]:
+def _check_encryption(catalog: Catalog) -> Iterator[Verdict]:
+    """Say which keys are still needed, and whether there are files from before the first one."""
+    files = [file for each in catalog.generations for file in each.snapshots + each.changes]
+    counts = Counter(file.key for file in files)
+    try:
+        require_keys(catalog.destination, files)
+    except MissingKey as error:
+        yield Verdict("encryption", FAILED, str(error))
+    else:
+        if plain := counts.pop("", 0) * bool(catalog.destination.keys):
+            detail = f"{plain} files are not encrypted. They stay until they expire"
+            yield Verdict("encryption", WARNING, detail)
+        for key, count in counts.items():
+            yield Verdict("encryption", OK, f"{count} files need the key {key}...")
+
+
+def _check_generations(catalog: Catalog, *, may_delete: bool) -> Iterator[Verdict]:
     """Report what retention leaves to a person: other epochs, and the states before gaps."""
-    url, names = catalog.destination.url, [each.name for each in catalog.generations]
+    destination, names = catalog.destination, [each.name for each in catalog.generations]
     if len(catalog.epochs) > 1:
-        detail = describe_epochs(url)
+        detail = describe_epochs(destination)
         if may_delete:
-            detail += f". {advise_deletion(url, names, names[-1])}"
-        yield Verdict("history", FAILED, detail)
+            detail += f". {advise_deletion(destination, names, names[-1])}"
+        yield Verdict("generations", FAILED, detail)
     *earlier, newest = catalog.epochs[-1]
     for generation in earlier:
         point = latest_restorable([generation])
         # After unreadable files, an idle cluster's next generation starts at the same revision.
         ends_before = generation.extent.end < newest.extent.start
         if point and (point.revision < newest.extent.first or ends_before):
-            yield Verdict("history", WARNING, describe_gap_after(url, point, may_delete=may_delete))
+            detail = describe_gap_after(destination, point, may_delete=may_delete)
+            yield Verdict("generations", WARNING, detail)
 
 
 def _check(
@@ -176,7 +198,10 @@ def _read_present(
         catalog = _wait_for(catalog, header, auth)
         latest = latest_point(catalog.generations)
         if header.cluster_id != latest.generation.cluster_id:
-            raise Error("the endpoints belong to another cluster")
+            raise Error(
+                "the endpoints belong to another cluster. If that was restored from this backup,"
+                " start `backup run`, and verify again"
+            )
         if latest.revision < header.revision:
             problem = f"but the backup ends at {latest}. Is `backup run` running? See its log"
         elif latest.revision > _header(client).revision:
@@ -206,7 +231,7 @@ def _wait_for(catalog: Catalog, header: ResponseHeader, auth: Auth) -> Catalog:
         if is_other or has_caught_up or time.monotonic() > deadline:
             return catalog
         time.sleep(0.2)
-        catalog = Catalog.read(catalog.destination.url)
+        catalog = Catalog.read(catalog.destination.url, keys=catalog.destination.keys)
 
 
 def _read_keys(client: BlockingClient, revision: int, spool: IO[bytes]) -> LiveKeys:
@@ -238,7 +263,10 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
     """
     usable, verdicts = [], []
     for listed in catalog.generations:
-        damaged, named = _read_files(catalog.destination, listed, reporter)
+        # `_check_encryption` reports the files whose key is missing.
+        known = {"", *catalog.destination.keys.names}
+        locked = {f.name for f in listed.snapshots + listed.changes if f.key not in known}
+        damaged, named = _read_files(catalog.destination, listed.without(locked), reporter)
         generation = listed
         if damaged:
             # Leave out the files that have been deleted since the listing, as retention does.
@@ -254,7 +282,7 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
         verdicts += [
             Verdict("files", result, each) for each in _missing(catalog, generation, named)
         ]
-        usable.append(generation.without(damaged))
+        usable.append(generation.without(damaged.keys() | locked))
     if not verdicts:
         count = sum(len(each.snapshots) + len(each.changes) for each in usable)
         verdicts = [Verdict("files", OK, f"all {count} match their checksums, and none is missing")]

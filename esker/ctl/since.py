@@ -27,6 +27,7 @@ from esker.backup.times import revision_at
 from esker.client import BlockingClient, Unimplemented, rpcs
 from esker.ctl.progress import TERMINAL
 from esker.doctor.space_report import etcd_settings, file_report, member_report
+from esker.encryption import Keys as BackupKeys
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import RangeRequest
 
@@ -90,8 +91,8 @@ def from_file(path: str, present: Present) -> Earlier:
     return earlier._replace(seconds=seconds, basis=basis)
 
 
-def from_backup(url: str, moment: Moment, present: Present) -> Earlier:
-    client, catalog = present.client, Catalog.read(url)
+def from_backup(url: str, backup_keys: BackupKeys, moment: Moment, present: Present) -> Earlier:
+    client, catalog = present.client, Catalog.read(url, keys=backup_keys)
     cluster_id = client.call(rpcs.MEMBER_LIST).header.cluster_id if client else None
     point = catalog.locate(moment, cluster_id)
     with tempfile.TemporaryDirectory(prefix="eskerctl-") as directory:

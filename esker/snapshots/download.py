@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Generator
+from contextlib import closing
 from typing import IO
 
 from esker.analyzer.truncation import DIGEST_BYTES, PAGE_BYTES
@@ -15,14 +17,14 @@ from esker.client import (
     UnsupportedForLearner,
     rpcs,
 )
+from esker.encryption import NO_KEYS, Keys
 from esker.protocol.messages import StatusResponse
 from esker.snapshots.errors import SnapshotError
+from esker.snapshots.files import synced, write_encrypted
 from esker.snapshots.reporter import SILENT, Reporter
 
 PROBE_SECONDS = 3.0
 """How long a member has to answer a health check, if the client has no timeout."""
-SYNC_BYTES = 4 << 20
-"""The file may be on a member's disk, where syncing it all at once would stall the WAL."""
 
 
 def choose_endpoint(client: BlockingClient, reporter: Reporter = SILENT) -> str:
@@ -74,12 +76,19 @@ def is_corrupt(status: StatusResponse) -> bool:
     return alarm in map(str.split, status.errors)
 
 
-def download(client: BlockingClient, path: str, reporter: Reporter = SILENT) -> None:
-    """Download a snapshot to `path`, fsync it and verify its digest.
+def download(
+    client: BlockingClient, path: str, reporter: Reporter = SILENT, keys: Keys = NO_KEYS
+) -> None:
+    """Download a snapshot to `path`, fsync it and verify its digest. With `keys`, it is encrypted
+    as it arrives.
 
     The client's `timeout` limits the wait for the first byte. Raises SnapshotError, OSError and the
     client's errors.
     """
+    if keys:
+        with closing(_receive(client, reporter)) as chunks:
+            write_encrypted(path, chunks, keys)
+        return
     with open(path, "wb") as file:
         # The snapshot contains every password hash.
         os.fchmod(file.fileno(), 0o600)
@@ -89,23 +98,24 @@ def download(client: BlockingClient, path: str, reporter: Reporter = SILENT) -> 
 
 def download_to(client: BlockingClient, file: IO[bytes], reporter: Reporter = SILENT) -> None:
     """Like `download`, into an open file, whose end is only flushed."""
-    digest, tail, size, synced = hashlib.sha256(), b"", 0, 0
+    with closing(_receive(client, reporter)) as chunks:
+        file.writelines(synced(chunks, file))
+    file.flush()
+
+
+def _receive(client: BlockingClient, reporter: Reporter) -> Generator[bytes, None, None]:
+    digest, tail, size = hashlib.sha256(), b"", 0
     with (
         reporter.counting("snapshot", in_bytes=True) as progress,
         client.open(rpcs.SNAPSHOT) as chunks,
     ):
         for chunk in chunks:
-            file.write(chunk.blob)
+            yield chunk.blob
             size += len(chunk.blob)
-            if size - synced >= SYNC_BYTES:
-                file.flush()
-                os.fsync(file.fileno())
-                synced = size
             tail += chunk.blob
             digest.update(memoryview(tail)[:-DIGEST_BYTES])
             tail = tail[-DIGEST_BYTES:]
             progress.advance(len(chunk.blob), remaining=chunk.remaining_bytes)
-    file.flush()
     if size % PAGE_BYTES != DIGEST_BYTES:
         raise SnapshotError(f"sha256 checksum not found [bytes: {size}]: the stream was truncated")
     if digest.digest() != tail:

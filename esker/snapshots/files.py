@@ -5,16 +5,18 @@ from __future__ import annotations
 import errno
 import os
 import struct
+import tempfile
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import reduce
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 import google_crc32c
 
 from esker.analyzer.truncation import TruncatedFile, check_complete, digests
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
+from esker.encryption import Keys, chunks_of, is_encrypted
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import sync_path
@@ -25,6 +27,9 @@ from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.snapshots.errors import SnapshotError
+
+SYNC_BYTES = 4 << 20
+"""A file may be on a member's disk, where syncing it all at once would stall the WAL."""
 
 _ROW_KEY = struct.Struct(">qcq")
 _CANNOT_SYNC = errno.EACCES, errno.EBADF, errno.EINVAL, errno.ENOSYS, errno.ENOTSUP
@@ -41,6 +46,53 @@ def atomic_write(path: str) -> Iterator[str]:
     finally:
         if os.path.exists(part):
             os.unlink(part)
+
+
+def write_encrypted(path: str, chunks: Iterable[bytes], keys: Keys) -> None:
+    """Write and fsync a file that only its owner can read."""
+    with open(path, "wb") as file:
+        os.fchmod(file.fileno(), 0o600)
+        keys.pack(synced(chunks, file), file)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def synced(chunks: Iterable[bytes], file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the chunks, and meanwhile fsync the file that they are written to in small steps."""
+    done = 0
+    for chunk in chunks:
+        yield chunk
+        if file.tell() - done >= SYNC_BYTES:
+            file.flush()
+            os.fsync(file.fileno())
+            done = file.tell()
+
+
+@contextmanager
+def encrypting(path: str, keys: Keys) -> Iterator[str]:
+    """Yield where to write a file in the clear. With keys, that is a temporary file, which is
+    encrypted to `path` afterwards.
+    """
+    if not keys:
+        yield path
+        return
+    with tempfile.NamedTemporaryFile(prefix="eskerctl-") as plain:
+        yield plain.name
+        write_encrypted(path, chunks_of(plain), keys)
+
+
+@contextmanager
+def decrypted(path: str, keys: Keys) -> Iterator[str]:
+    """Yield `path` or, if that file is encrypted, a temporary copy in the clear.
+
+    Raises EncryptionError and OSError.
+    """
+    if not (os.path.isfile(path) and is_encrypted(path)):
+        yield path
+        return
+    with open(path, "rb") as source, tempfile.NamedTemporaryFile(prefix="eskerctl-") as plain:
+        keys.unpack(source, plain, path)
+        yield plain.name
 
 
 def sync_directory_if_possible(path: str) -> None:

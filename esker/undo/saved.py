@@ -9,10 +9,12 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Iterable
+from io import BytesIO
 from pathlib import Path
 
 import msgspec
 
+from esker.encryption import EncryptionError, Keys, is_encrypted
 from esker.undo.errors import UndoError
 from esker.undo.plan import Change
 
@@ -31,16 +33,19 @@ class _File(msgspec.Struct):
     changes: list[Change]
 
 
-def save(origin: Origin, changes: Iterable[Change]) -> str:
+def save(origin: Origin, changes: Iterable[Change], keys: Keys) -> str:
     """Write and fsync a temporary file that only this user can read, and return its path.
 
-    Raises UndoError.
+    With `keys`, it is encrypted. Raises UndoError.
     """
-    path = ""
+    path, data = "", msgspec.msgpack.encode(_File(origin, list(changes)))
     try:
         fd, path = tempfile.mkstemp(prefix=f"esker-undo-{origin.revision}-")
         with open(fd, "wb") as file:
-            file.write(msgspec.msgpack.encode(_File(origin, list(changes))))
+            if keys:
+                keys.pack([data], file)
+            else:
+                file.write(data)
             file.flush()
             os.fsync(fd)
     except OSError as error:
@@ -53,11 +58,15 @@ def save(origin: Origin, changes: Iterable[Change]) -> str:
     return path
 
 
-def load(origin: Origin, path: str) -> list[Change]:
+def load(origin: Origin, path: str, keys: Keys) -> list[Change]:
     """Return the changes in a file that `save` wrote for the same undo. Raises UndoError."""
     try:
-        found = msgspec.msgpack.decode(Path(path).read_bytes(), type=_File)
-    except (OSError, msgspec.DecodeError) as error:
+        data = Path(path).read_bytes()
+        if is_encrypted(path):
+            keys.unpack(BytesIO(data), plain := BytesIO(), "it")
+            data = plain.getvalue()
+        found = msgspec.msgpack.decode(data, type=_File)
+    except (OSError, EncryptionError, msgspec.DecodeError) as error:
         raise UndoError(f"cannot read the saved values in {path}: {error}") from error
     if found.origin != origin:
         raise UndoError(f"{path} was saved for another cluster, revision or prefix")

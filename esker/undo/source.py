@@ -17,6 +17,7 @@ from esker.backup.rebuild import keys_at
 from esker.backup.times import describe_history, revision_at
 from esker.client import BlockingClient, Compacted, KeyValue, PermissionDenied, rpcs
 from esker.client.transport.codec import decode
+from esker.encryption import NO_KEYS, Keys
 from esker.protocol.messages import RangeRequest, ResponseHeader
 from esker.snapshots.reporter import SILENT, ProgressBar, Reporter
 from esker.undo.errors import UndoError
@@ -40,6 +41,7 @@ class Target(NamedTuple):
     backup: str
     generation: str
     saved: str = ""
+    keys: Keys = NO_KEYS
 
 
 class Planner:
@@ -65,7 +67,7 @@ class Planner:
                 raise UndoError(
                     f"revision {revision} is in the future: the cluster is at revision {current}"
                 )
-            saved = load(self.origin(revision), target.saved) if target.saved else None
+            saved = load(self.origin(revision), target.saved, target.keys) if target.saved else None
             self._reporter.note(describe_history(self._client, self._oldest_revision()))
             if plan := self._compare(self._pairs_at(revision), leases):
                 return revision, plan
@@ -134,7 +136,7 @@ class Planner:
 
     def _read_backup(self, target: Target, cluster_id: int) -> tuple[int, list[KeyValue]]:
         """Return the target's revision and its pairs in key order. Raises BackupError."""
-        catalog = Catalog.read(target.backup, target.generation)
+        catalog = Catalog.read(target.backup, target.generation, target.keys)
         point = catalog.locate(target.moment, cluster_id=None if target.generation else cluster_id)
         self._reporter.note(f"Reading {point} from the backup.")
         found = keys_at(catalog, point, self._key, self._range_end, self._reporter)
@@ -168,8 +170,8 @@ def _check_one_epoch(backup: str) -> None:
     names = list_generations(open_destination(backup))
     if len(set(map(epoch_of, names))) > 1 and len(Catalog.read(backup).epochs) > 1:
         raise UndoError(
-            "the cluster has gone backwards or was replaced, so the backup has several histories:"
-            " see `eskerctl backup list`, and choose one with --generation"
+            "the cluster has gone backwards or was replaced, so the point is ambiguous: see"
+            " `eskerctl backup list`, and choose with --generation"
         )
 
 

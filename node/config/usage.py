@@ -19,6 +19,7 @@ from esker.objects.units import human_duration
 _USAGE = """\
 Usage: esker [flags]            start a member
        esker local [flags]      start a three-member cluster on this machine
+       esker rehearse [flags]   beside etcd, find out what a switch to esker would do
        esker recover [flags]    rebuild a cluster from this member, or from a snapshot
        esker --version
 

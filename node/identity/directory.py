@@ -173,8 +173,7 @@ class DataDirectory:
             etcd = self.etcd = await asyncio.to_thread(self.adoption.read)
             ids = {"cluster": f"{etcd.cluster:x}", "member": f"{etcd.member:x}"}
             log.info("found etcd's files", extra=ids | etcd.progress._asdict())
-            state = State(0, etcd.members, 0, etcd.cluster, member=etcd.member)
-            return Files(Condition.ETCD, msgspec.structs.replace(state, etcd=etcd.progress))
+            return etcd_files(etcd)
         if not self.is_forced and (finding := self.suspicion or self.damaged.read_marker()):
             return await self._read_damaged(finding)
         try:
@@ -362,6 +361,11 @@ class DataDirectory:
         lock, self._lock, self.etcd = self._lock, None, None
         if lock is not None:
             lock.close()
+
+
+def etcd_files(found: EtcdDirectory) -> Files:
+    state = State(0, found.members, 0, found.cluster, member=found.member, etcd=found.progress)
+    return Files(Condition.ETCD, state)
 
 
 def staged_paths(config: NodeConfig, origin: str) -> tuple[str, str]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import re
 import secrets
 import select
 import shutil
@@ -23,8 +22,18 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from esker.analyzer.truncation import digests
+from esker.encryption import (
+    NO_KEYS,
+    VARIABLE,
+    EncryptionError,
+    Keys,
+    is_encrypted,
+    is_tls_key,
+    read_keys,
+)
 from esker.mvcc.errors import MvccError
-from esker.node.config.load import ConfigError, load
+from esker.node.config.env_file import UNIT_FILE, load_beside
+from esker.node.config.load import ConfigError
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.files.contents import Contents, read_contents
@@ -42,7 +51,6 @@ from esker.node.runtime import logs
 from esker.node.runtime.callbacks import wait_until_true
 from esker.raft.net.discovery import Discovery
 
-UNIT_FILE = "/etc/esker/esker.env"
 CONNECT_SECONDS = 5.0
 DNS_PAUSES = [5.0] * 9
 """Without TLS, the backup knows members by address, and DNS lags 30 s behind a new pod."""
@@ -79,6 +87,14 @@ def _parser() -> argparse.ArgumentParser:
     ):
         text = f"accept a snapshot that {kind}"
         add(flag, action="append_const", const=flag, dest="allowed", default=[], help=text)
+    add(
+        "--key-file",
+        action="append",
+        default=[],
+        metavar="FILE",
+        help=f"age key of an encrypted snapshot; or set {VARIABLE}. The member's flag of this name"
+        " may be given as well",
+    )
     add("--env-file", default="", metavar="FILE", help="a file with the member's ETCD_* variables")
     add("--yes", "-y", action="store_true", help="do not ask for confirmation")
     return parser
@@ -88,13 +104,14 @@ def main(arguments: Sequence[str]) -> int:
     """Return the exit status: 1 if the recovery has not happened, 2 for invalid settings."""
     options, flags = _parser().parse_known_args(arguments)
     try:
-        config = load(flags, _environment(options.env_file, has_flags=bool(flags)))
-    except (ConfigError, OSError, UnicodeError) as error:
+        options.keys = _sort_keys(options.key_file, flags)
+        config = load_beside(flags, options.env_file)
+    except (ConfigError, EncryptionError, OSError, UnicodeError) as error:
         print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
         return 2
     try:
         asyncio.run(_recover(config, options))
-    except (RecoveryError, RestoreError, BootstrapError, OSError) as error:
+    except (RecoveryError, RestoreError, BootstrapError, EncryptionError, OSError) as error:
         print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
@@ -102,18 +119,15 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _environment(path: str, *, has_flags: bool) -> dict[str, str]:
-    """Add the variables of a systemd environment file."""
-    has_settings = has_flags or not {"ETCD_NAME", "ETCD_CONFIG_FILE"}.isdisjoint(os.environ)
-    if not path and (has_settings or not os.path.exists(UNIT_FILE)):
-        return dict(os.environ)
-    text = Path(path or UNIT_FILE).read_text(encoding="utf-8-sig").replace("\\\n", "")
-    lines = re.findall(
-        r"""(?m)^\s*(?:export )?(ETCD_\w+)[ \t]*=[ \t]*(["']?)(.*?)\2[ \t]*$""", text
-    )
-    if not lines:
-        raise ConfigError([f"{path or UNIT_FILE} has no line such as ETCD_NAME=n1"])
-    return {**os.environ, **{name: value for name, _, value in lines}}
+def _sort_keys(paths: Sequence[str], flags: list[str]) -> Keys:
+    """Return the snapshot's keys. A member's TLS key has the same flag, and is added to `flags`."""
+    key_file = os.environ.get(VARIABLE)
+    for path in paths:
+        if os.path.isfile(path) and is_tls_key(path):
+            flags.append(f"--key-file={path}")
+        else:
+            key_file = path
+    return NO_KEYS if key_file is None else read_keys(key_file)
 
 
 def _discard(config: NodeConfig, origin: str) -> None:
@@ -171,7 +185,7 @@ async def _prepare(
             )
         _discard(config, "")
         with inherit_owner(*staged_paths(config, "")):
-            async with _local_file(config, options.snapshot, origin) as path:
+            async with _local_file(config, options.snapshot, options.keys, origin) as path:
                 contents = await asyncio.to_thread(_read, path, options.snapshot)
                 print(f"Restore {options.snapshot} on {config.name}.")
                 print(*_comparison(plan, contents), sep="\n", flush=True)
@@ -240,15 +254,31 @@ async def _confirm() -> bool:
 
 
 @asynccontextmanager
-async def _local_file(config: NodeConfig, snapshot: str, origin: int) -> AsyncIterator[str]:
-    """Yield the path of a snapshot. One that has to be downloaded is deleted afterwards."""
-    if not snapshot.startswith(("http://", "https://")):
-        yield snapshot
-        return
-    path = os.path.join(staged_paths(config, str(origin))[0], "snapshot.db")
-    await download(config, snapshot, path)
+async def _local_file(
+    config: NodeConfig, snapshot: str, keys: Keys, origin: int
+) -> AsyncIterator[str]:
+    """Yield the path of a snapshot in the clear. Copies go to the data directory, and are deleted
+    afterwards.
+    """
+    stage, path = Path(staged_paths(config, str(origin))[0]), snapshot
+    downloaded, plain = stage / "downloaded.db", stage / "snapshot.db"
+    if snapshot.startswith(("http://", "https://")):
+        await download(config, snapshot, path := str(downloaded))
+    if await asyncio.to_thread(_decrypt, path, plain, keys, snapshot):
+        path = str(plain)
     yield path
-    os.remove(path)
+    for copy in (downloaded, plain):
+        copy.unlink(missing_ok=True)
+
+
+def _decrypt(path: str, plain: Path, keys: Keys, name: str) -> bool:
+    """Write `plain` if the file is encrypted, and return whether it is."""
+    if os.path.isdir(path) or not is_encrypted(path):
+        return False
+    plain.parent.mkdir(0o700, parents=True, exist_ok=True)
+    with open(path, "rb") as source, plain.open("wb") as target:
+        keys.unpack(source, target, name)
+    return True
 
 
 def _read(path: str, name: str) -> Contents:

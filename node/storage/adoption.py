@@ -58,6 +58,7 @@ _NOTE = os.path.join(DATABASE, "README")
 would erase a --wal-dir that has none of its segments.
 """
 _UNTOUCHED = "etcd's files are untouched"
+V2_WARNING = "etcd's v2 API has been used here, and its keys will NOT be adopted"
 
 
 class EtcdFiles(Protocol):
@@ -126,25 +127,43 @@ class Adoption:
         """Read etcd's files, and check everything that is quick to check."""
         with self._explaining_damage():
             self._lock()
+            self._discard_stage()
+            self.check_directory()
             found = read_directory(self._paths.snap, self._etcd_wal)
         if found.is_accused and len(found.members) > 1 and not self._config.force_new_cluster:
             raise BootstrapError(
                 "etcd has raised the CORRUPT alarm for this member, whose data might be copied to"
-                f" all others. {_UNTOUCHED}. Start etcd again, and resolve the alarm first"
+                f" all others. {_UNTOUCHED}. Resolve the alarm under etcd first"
             )
-        self._require_movable()
-        self._discard_stage()
-        self._require_space(self._config.data_dir, WAL_BYTES + 2 * os.path.getsize(found.database))
-        self._require_space(self._etcd_wal, WAL_BYTES)
         if found.has_v2_keys:
-            log.warning("etcd's v2 API has been used here, and its keys will NOT be adopted")
+            log.warning(V2_WARNING)
         return found
 
-    def _lock(self) -> None:
+    def check_directory(self) -> None:
+        """The checks that hold while etcd is running too, and that change nothing."""
+        data_dir = self._config.data_dir
+        self._require_no_new_member()
+        with self._explaining_damage():
+            self._require_database()
+        self._require_movable()
+        for path in filter(os.path.isdir, (data_dir, self._paths.member, self._etcd_wal)):
+            if not os.access(path, os.W_OK):
+                raise BootstrapError(
+                    f"user {os.geteuid()} cannot write to {path}. {_UNTOUCHED}. Run esker as the"
+                    " user that etcd runs as, and let that user own the directory"
+                )
+        self._require_space(data_dir, space_needed(os.path.getsize(self._database)))
+        if os.path.isdir(self._etcd_wal):
+            self._require_space(self._etcd_wal, WAL_BYTES)
+
+    def _require_database(self) -> None:
         if not os.path.isfile(self._database):
             raise ConversionError(
                 f"{self._etcd_wal} has etcd's WAL, but {self._database} is missing"
             )
+
+    def _lock(self) -> None:
+        self._require_database()
         descriptor = os.open(self._database, os.O_RDONLY)
         self._locks.callback(os.close, descriptor)
         try:
@@ -218,7 +237,11 @@ class Adoption:
             note = os.path.join(self._staged.snap, _NOTE)
             for path in (self._staged.backend, *map(os.path.dirname, (note, self._staged.wal))):
                 make_directory(self._disk, path)
-            write_note(self._disk, note, _way_back(self._config, found, voters))
+            kept = (
+                f"Adopted etcd's data directory. Its files are kept in {_kept(self._paths.member)}"
+            )
+            lines = [f"{kept}, and may be needed until all members serve."]
+            write_note(self._disk, note, "\n".join(lines + way_back(self._config, found, voters)))
             self._hit("adopt.before_build")
             yield
         except BaseException:
@@ -275,18 +298,22 @@ class Adoption:
         if not self._disk.exists(self._committed):
             return
         if self._disk.exists(self._staged.member):
-            if self._disk.exists(member := self._paths.member):
-                raise BootstrapError(
-                    f"an adoption was interrupted, and something has created {member} since. etcd's"
-                    f" original files are in {self._committed}. To continue with their data, run"
-                    f" `{_move(member, _unused(member + '.old'))}`"
-                )
-            self._rename(self._staged.member, member)
+            self._require_no_new_member()
+            self._rename(self._staged.member, self._paths.member)
         if self._wal_stage:
             self._finish_wal()
-        log.warning(read_note(self._disk, os.path.join(self._paths.snap, _NOTE)))
+        log.warning(read_note(self._disk, os.path.join(self._paths.snap, _NOTE)).replace("\n", " "))
         self._rename(self._committed, _kept(self._paths.member))
         os.rmdir(self._stage)
+
+    def _require_no_new_member(self) -> None:
+        member = self._paths.member
+        if all(map(self._disk.exists, (self._committed, self._staged.member, member))):
+            raise BootstrapError(
+                f"an adoption was interrupted, and something has created {member} since. etcd's"
+                f" original files are in {self._committed}. To continue with their data, run"
+                f" `{_move(member, _unused(member + '.old'))}`"
+            )
 
     def _finish_wal(self) -> None:
         stage, wal = self._wal_stage, self._paths.wal
@@ -306,6 +333,11 @@ class Adoption:
         for path in (target, source):
             self._disk.sync_dir(os.path.dirname(path))
         self._hit("adopt.after_rename")
+
+
+def space_needed(database_bytes: int) -> int:
+    """The free space that adopting a database of this size needs in the data directory."""
+    return WAL_BYTES + 2 * database_bytes
 
 
 def _inner_wal_dir(config: NodeConfig, data_dir: str) -> str:
@@ -328,8 +360,10 @@ def _move(source: str, target: str) -> str:
     return join(["mv", source, target])
 
 
-def _way_back(config: NodeConfig, found: EtcdDirectory, voters: Sequence[Member]) -> str:
-    """The commands move the folders inside, because the directory itself may be a mount point."""
+def way_back(config: NodeConfig, found: EtcdDirectory, voters: Sequence[Member]) -> list[str]:
+    """Return the instructions, as lines. The commands move the folders inside the data directory,
+    because that itself may be a mount point.
+    """
     paths, restored = Directories.of(config), _unused(os.path.join(config.data_dir, "restored"))
     move_away = " && ".join(_move(path, _unused(path + ".esker")) for path in paths.roots)
 
@@ -342,22 +376,27 @@ def _way_back(config: NodeConfig, found: EtcdDirectory, voters: Sequence[Member]
     if any(found.member == each.ID for each in voters):
         new = Directories.under(restored, "")
         restore = _restore_command(config, found, voters, restored)
-        here = f", here `{restore} && {swap_in(new.member, new.wal)}`, and start etcd"
+        here = f"Here, it is `{restore} && {swap_in(new.member, new.wal)}`."
+        last = "5. Start etcd on all members."
     else:
         urls = ",".join(url for m in found.members if found.member == m.ID for url in m.peerURLs)
         add = join(["etcdctl", "member", "add", config.name, "--learner", f"--peer-urls={urls}"])
-        here = (
-            f", and start etcd there. A restore has no learners, so then run `{move_away}` and"
-            f" `{add}` here, and start etcd with the printed settings"
+        here = "This member is a learner, and a restore has none."
+        last = (
+            f"5. Start etcd on the voters. Then run `{move_away}` and `{add}` here, and start etcd"
+            " with the printed settings."
         )
-    return (
-        f"Adopted etcd's data directory. Its files are kept in {_kept(paths.member)}, and may be"
-        " needed until all members serve. To go back to etcd with the writes made since, stop the"
-        " clients, run `eskerctl snapshot save back.db` once, with your endpoints and login, and"
-        " stop all members. With that file, run the command from each voter's log (update its"
-        f" list if the members have changed){here}. To go back and LOSE those writes, run"
-        f" `{swap_in(_kept(paths.member), _kept(paths.wal))}` instead, likewise on all members"
-    )
+    return [
+        "To go back to etcd after the switch, with the writes made since:",
+        "1. Stop the clients.",
+        "2. Run `eskerctl snapshot save back.db` once, with your endpoints and login.",
+        "3. Stop all members.",
+        "4. Copy that file to each voter, and run the command from its log there. If the members"
+        f" have changed, update its --initial-cluster. {here}",
+        last,
+        "To go back and LOSE those writes instead, stop all members, and run"
+        f" `{swap_in(_kept(paths.member), _kept(paths.wal))}`, likewise on the others.",
+    ]
 
 
 def _restore_command(

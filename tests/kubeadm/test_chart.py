@@ -19,6 +19,7 @@ import pytest
 from tests.cluster.s3 import client_environment, serving_minio
 from tests.kubeadm.cluster import BRIDGE, Kubeadm, documented, esker_as_etcd
 from tests.kubeadm.load import Keys
+from tests.unit.test_encryption import new_key
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.xdist_group("kubeadm")]
 
@@ -120,7 +121,7 @@ class Release:
     def wait_backed_up(self, destination: str = DIRECTORY) -> None:
         self.kubeadm.wait_output(f"{BACKUP} verify {destination}", "cluster: ok")
 
-    def delete_old_history(self, destination: str = DIRECTORY) -> None:
+    def delete_old_generations(self, destination: str = DIRECTORY) -> None:
         """Follow the backup's advice after a restore."""
         verify = f"{BACKUP} verify {destination}"
         self.kubeadm.wait_output(verify, "backup delete")
@@ -171,6 +172,9 @@ def installed(request: pytest.FixtureRequest, kubeadm: Kubeadm) -> Iterator[Rele
     printed = release.follow("rollout status")
     assert release.is_applied or "Clients connect to http://esker.default.svc:2379" in printed
     release.follow("--set backup.enabled=true")
+    if release.is_applied:
+        (kubeadm.directory / "backup.key").write_text(new_key())
+        release.follow("backup.keySecretName")
     yield release
     release.uninstall()
     kubeadm.shell("kubectl delete secrets --all")
@@ -308,7 +312,7 @@ class TestHelm(EitherRelease):
             release.wait_members()
             assert release.ctl("get '' --prefix") == before
             release.ctl("put after the-restore")
-            release.delete_old_history(bucket)
+            release.delete_old_generations(bucket)
             release.wait_backed_up(bucket)
             release.shell(f"{BACKUP} verify {bucket}")
 
@@ -367,5 +371,5 @@ class TestApplyWithTls(EitherRelease):
         release.delete_pods(*PODS)
         release.wait_members()
         assert release.ctl("get color --print-value-only") == "later"
-        release.delete_old_history()
+        release.delete_old_generations()
         release.wait_backed_up()

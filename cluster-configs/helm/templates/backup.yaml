@@ -65,6 +65,9 @@ spec:
           env:
             - { name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }} }
             - { name: TMPDIR, value: /tmp }
+            {{- if $backup.keySecretName }}
+            - { name: ESKERCTL_KEY_FILE, value: /etc/esker/backup/backup.key }
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - { name: ETCDCTL_CACERT, value: /etc/esker/tls/ca.crt }
             - { name: ETCDCTL_CERT, value: /etc/esker/tls/tls.crt }
@@ -76,6 +79,9 @@ spec:
           {{- end }}
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
+            {{- if $backup.keySecretName }}
+            - { name: key, mountPath: /etc/esker/backup, readOnly: true }
+            {{- end }}
             {{- if not $backup.s3 }}
             - { name: backup, mountPath: /var/lib/esker }
             {{- end }}
@@ -84,6 +90,12 @@ spec:
             {{- end }}
       volumes:
         - {{ merge (dict "name" "tmp") ($backup.tmpVolume | default (dict "emptyDir" dict)) | toJson }}
+        {{- with $backup.keySecretName }}
+        - name: key
+          secret:
+            secretName: {{ quote . }}
+            defaultMode: 288 # 0440
+        {{- end }}
         {{- with .Values.tls.secretName }}
         - name: tls
           secret:

@@ -29,7 +29,7 @@ from esker.backup.catalog import (
     latest_restorable,
 )
 from esker.backup.continuity import describe_epochs
-from esker.backup.destination import open_destination
+from esker.backup.destination import Destination, open_destination
 from esker.backup.errors import BackupError
 from esker.backup.files import delete_files
 from esker.backup.keeper import Keeper
@@ -48,6 +48,7 @@ from esker.backup.shipper import Shipper
 from esker.backup.status import Status
 from esker.client.settings import Settings
 from esker.ctl.executable import ESKERCTL
+from esker.ctl.key_file import KEY_FILE
 from esker.ctl.listening import host_and_port, serve_metrics
 from esker.ctl.options import (
     BAD_ARGUMENTS,
@@ -64,6 +65,7 @@ from esker.ctl.options import (
 from esker.ctl.output import emit
 from esker.ctl.parsing import Group
 from esker.ctl.progress import TERMINAL
+from esker.encryption import NO_KEYS, Keys
 from esker.node.files.restore import BUMP_MAX, RestoreError, bumped, revision_by_clock
 from esker.node.runtime.interpreter import tune_heap
 from esker.objects.quoting import quoted
@@ -104,15 +106,22 @@ def backup() -> None:
 @click.option(
     "--listen-restore", default="", help="HOST:PORT at which `esker recover` gets snapshots"
 )
+@KEY_FILE
 @until_interrupted
 def run(
-    url: str, snapshot_interval: float, retention: float, listen_metrics: str, listen_restore: str
+    *,
+    url: str,
+    snapshot_interval: float,
+    retention: float,
+    listen_metrics: str,
+    listen_restore: str,
+    keys: Keys,
 ) -> None:
     """Ship all changes every second, and snapshots periodically: backup run <destination>.
 
     If authentication is enabled, or ever will be, pass a --user that has the root role.
     """
-    destination = open_destination(url)
+    destination = open_destination(url, keys)
     if min(snapshot_interval, retention) < 1:
         fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
     tune_heap()
@@ -120,7 +129,7 @@ def run(
     if listen_metrics:
         serve_metrics(listen_metrics, status)
     if listen_restore:
-        _serve_snapshots(listen_restore, url, client.settings)
+        _serve_snapshots(listen_restore, destination, client.settings)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     logging.getLogger("esker").setLevel(logging.INFO)
     keeper = Keeper(client, destination, status, interval=snapshot_interval, retention=retention)
@@ -143,7 +152,7 @@ def _exit_on_error(work: Callable[[], None]) -> None:
         os._exit(1)
 
 
-def _serve_snapshots(address: str, destination: str, settings: Settings) -> None:
+def _serve_snapshots(address: str, destination: Destination, settings: Settings) -> None:
     from esker.backup.serving import SnapshotServer  # aiohttp is slow to import.
 
     try:
@@ -158,9 +167,10 @@ def _serve_snapshots(address: str, destination: str, settings: Settings) -> None
 
 @backup.command("list")
 @takes("url", error="backup list expects a destination")
-def list_spans(url: str) -> None:
+@KEY_FILE
+def list_spans(url: str, keys: Keys) -> None:
     """Show the ranges of time and revisions that can be restored: backup list <destination>."""
-    catalog = Catalog.read(url)
+    catalog = Catalog.read(url, keys=keys)
     found = []
     for generation in catalog.generations:
         for span in generation.spans():
@@ -170,7 +180,7 @@ def list_spans(url: str) -> None:
                 click.echo(f"Warning: {catalog.describe_gap(generation, span.last)}", err=True)
     if len(catalog.epochs) > 1:
         advice = "If the cluster has the right data, `backup verify` says how to delete the rest."
-        click.echo(f"Warning: {describe_epochs(url)}. {advice}", err=True)
+        click.echo(f"Warning: {describe_epochs(catalog.destination)}. {advice}", err=True)
     if not found:
         fail(f"{url} has changes, but no snapshot to apply them to")
     names = ("from", "to", "first_revision", "last_revision", "generation")
@@ -185,7 +195,8 @@ def list_spans(url: str) -> None:
 @backup.command("verify")
 @takes("url", error="backup verify expects a destination")
 @_GENERATION
-def verify(url: str, generation: str) -> None:
+@KEY_FILE
+def verify(url: str, generation: str, keys: Keys) -> None:
     """Check that the present could be restored: backup verify <destination>.
 
     Checks every file, restores the latest point, and compares it with the running cluster and with
@@ -193,7 +204,7 @@ def verify(url: str, generation: str) -> None:
     temporary space for three copies of the database.
     """
     client = None if generation else new_client()
-    catalog = Catalog.read(url, generation)
+    catalog = Catalog.read(url, generation, keys)
     try:
         found = list(
             verification.verify(catalog, client, TERMINAL, cluster_required=is_set("endpoints"))
@@ -222,10 +233,14 @@ def verify(url: str, generation: str) -> None:
     help="raise the revision and compact all history, so that clients reload; 0 keeps both"
     " [beyond any that the cluster can have reached]",
 )
+@KEY_FILE
+@click.option("--plain", is_flag=True, help="with --key-file, do not encrypt the new file")
 def restore(
     *,
     url: str,
     path: str,
+    keys: Keys,
+    plain: bool,
     to: Moment | None,
     generation: str,
     lease_ttl: int,
@@ -234,14 +249,16 @@ def restore(
 ) -> None:
     """Write a snapshot of any point in the backup: backup restore <destination> <new file>.
 
-    Give the file to `eskerctl snapshot restore`, or to `etcdutl snapshot restore` for etcd.
+    Give the file to `esker recover --snapshot` or `eskerctl snapshot restore`. With --key-file, it
+    is encrypted too, so add --plain for `etcdutl snapshot restore`.
     """
     if os.path.lexists(path):
         fail(f"{path} already exists: name a new file after the destination")
-    catalog = Catalog.read(url, generation)
+    catalog = Catalog.read(url, generation, keys)
     point = _locate(catalog, to, old_auth=old_auth)
     if bump_revision is None:
         bump_revision = bumped(catalog.highest, revision_by_clock()) - catalog.highest
+    keys = NO_KEYS if plain else keys
     try:
         result = write_snapshot(
             catalog,
@@ -250,11 +267,12 @@ def restore(
             bump=bump_revision,
             lease_ttl=lease_ttl,
             old_auth=old_auth,
+            keys=keys,
             reporter=TERMINAL,
         )
     except OSError as error:
         fail(f"cannot write {path} or a temporary file: {error.strerror}", IO_ERROR)
-    lines = [f"Restored {point} to {path}."]
+    lines = [f"Restored {point} to {path}{', which is encrypted' if keys else ''}."]
     if bump_revision:
         lines.append(
             f"The revision was bumped to {result.revision} and marked compacted, which makes"
@@ -268,7 +286,7 @@ def restore(
     if result.wanted_auth.enabled and not result.auth.covers(result.wanted_auth):
         state = "out of date" if result.auth.enabled else "disabled, so anyone can read the data"
         click.echo(f"Warning: authentication is {state}.", err=True)
-    lines += _next_steps(path, result, point.revision)
+    lines += _next_steps([path, *keys.option], result, point.revision)
     _warn_of_leases(result.guessed, lease_ttl)
     facts = {
         "restored_revision": point.revision,
@@ -287,9 +305,11 @@ def restore(
 @_OLD_AUTH
 @click.option("--data-dir", required=True, help="from `eskerctl snapshot restore`, never started")
 @click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
+@KEY_FILE
 def replay(
     *,
     url: str,
+    keys: Keys,
     to: Moment | None,
     generation: str,
     lease_ttl: int,
@@ -302,7 +322,7 @@ def replay(
     This takes seconds whatever the database's size, so the slow restore can run before the
     downtime. Replay every member to the same revision.
     """
-    catalog = Catalog.read(url, generation)
+    catalog = Catalog.read(url, generation, keys)
     point = _locate(catalog, to, old_auth=old_auth)
     try:
         before, guessed = replay_tail(
@@ -328,13 +348,14 @@ def replay(
 @takes("url", error="backup delete expects a destination")
 @click.option("--generation", "names", multiple=True, required=True, help="may be repeated")
 @click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
-def delete(url: str, names: Sequence[str], yes: bool) -> None:
+@KEY_FILE
+def delete(url: str, names: Sequence[str], yes: bool, keys: Keys) -> None:
     """Delete generations for good: backup delete <destination> --generation <name>.
 
     Retention never deletes what the cluster had before it went backwards or was replaced, nor the
     last state before a gap.
     """
-    catalog = Catalog.read(url)
+    catalog = Catalog.read(url, keys=keys)
     if unknown := set(names) - {each.name for each in catalog.generations}:
         fail(f"{url} has no generation {min(unknown)}: see `eskerctl backup list`")
     newest = catalog.generations[-1]
@@ -374,8 +395,8 @@ def _locate(catalog: Catalog, to: Moment | None, *, old_auth: bool) -> Point:
 
 def _show_candidates(catalog: Catalog, candidates: Sequence[Point]) -> None:
     click.echo(
-        "The cluster has gone backwards or was replaced, so the backup has"
-        f" {len(candidates)} histories. From the oldest to the newest:",
+        "The cluster has gone backwards or was replaced, so there are"
+        f" {len(candidates)} generations to choose from. From the oldest to the newest:",
         err=True,
     )
     for point, text in zip(candidates, _describe(catalog, candidates), strict=True):
@@ -389,6 +410,7 @@ def _command_for(point: Point) -> str:
     """Return the current command, with its options changed to select `point`."""
     context = click.get_current_context()
     given = context.params | {"generation": point.generation.name, "to": point.revision}
+    given["keys"] = context.params["keys"].path or None
     words = ["eskerctl", "backup", str(context.command.name), *context.params["args"]]
     for option in context.command.params:
         value = given.get(option.name or "")
@@ -441,22 +463,26 @@ def _count(keys: int) -> str:
     return "1 key" if keys == 1 else f"{keys} keys"
 
 
-def _next_steps(path: str, result: Restored, restored: int) -> Iterator[str]:
+def _next_steps(file: list[str], result: Restored, restored: int) -> Iterator[str]:
+    """`file` is the path, followed by any option that opens it."""
     if not (members := result.members):
         return
-    yield f"If the members run esker, run `esker recover --snapshot {path}` with the flags of one."
+    recover = shlex.join(["esker", "recover", "--snapshot", *file])
+    yield f"If the members run esker, run `{recover}` with the flags of one."
     yield "Otherwise, create a new data directory for each member:"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
     for each in members:
-        words = ["eskerctl", "snapshot", "restore", path, "--name", each.name]
+        words = ["eskerctl", "snapshot", "restore", *file, "--name", each.name]
         words += ["--data-dir", f"{each.name}.restored-{restored}", "--initial-cluster", cluster]
         words += ["--initial-advertise-peer-urls", ",".join(each.peerURLs or ())]
         if result.revision == restored:
             words += ["--bump-revision", "0"]
         yield "  " + shlex.join(words)
     yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
+    if file[1:]:
+        yield "etcd cannot read an encrypted file, so run this command again with --plain for it."
     yield "When you switch over, stop all members, and start each with its new --data-dir."
-    yield "Afterwards, `backup verify` says how to delete the history that you have left behind."
+    yield "Once `backup run` has continued, `backup verify` says how to delete the old generation."
 
 
 def _warn_of_leases(leases: Sequence[int], ttl: int) -> None:

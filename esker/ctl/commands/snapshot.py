@@ -9,10 +9,12 @@ from typing import Any
 import click
 
 from esker.analyzer.truncation import has_digest
+from esker.ctl.key_file import KEY_FILE, in_the_clear
 from esker.ctl.options import BAD_ARGUMENTS, IO_ERROR, fail, new_client, takes
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
+from esker.encryption import Keys
 from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.files.bootstrap import LEFT_BY_RESTORES, Directories
 from esker.node.files.etcd_files.convert import (
@@ -37,6 +39,7 @@ from esker.snapshots.file_hash import hash_file
 from esker.snapshots.files import (
     atomic_write,
     check_digest,
+    encrypting,
     require_complete,
     summarize,
 )
@@ -49,16 +52,18 @@ def snapshot() -> None:
 
 @snapshot.command("save")
 @takes("path", error="snapshot save expects one argument")
-def save(path: str) -> None:
+@KEY_FILE
+def save(path: str, keys: Keys) -> None:
     """Save a member's data to a file: snapshot save <filename>.
 
-    With several endpoints, the first healthy follower is used, or else the leader.
+    With several endpoints, the first healthy follower is used, or else the leader. With --key-file,
+    the file is compressed and encrypted.
     """
     client = new_client(no_deadline=True)
     endpoint = choose_endpoint(client, TERMINAL)
     try:
         with atomic_write(path) as part:
-            download(client.at(endpoint), part, TERMINAL)
+            download(client.at(endpoint), part, TERMINAL, keys)
     except OSError as error:
         fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
     click.echo(f"Snapshot saved at {path}")
@@ -66,9 +71,10 @@ def save(path: str) -> None:
 
 @snapshot.command("status")
 @takes("path", error="snapshot status expects one argument")
-def status(path: str) -> None:
+@KEY_FILE
+def status(path: str, keys: Keys) -> None:
     """Show a snapshot's hash, revision, key count and size: snapshot status <filename>."""
-    found = summarize(path)
+    found = summarize(in_the_clear(path, keys))
     size = human_bytes(found.size)
     row = (f"{found.hash:x}", str(found.revision), str(found.keys), size, found.version)
     emit(
@@ -84,8 +90,10 @@ def status(path: str) -> None:
 @click.command("hashkv", cls=Command)
 @takes("path", error="hashkv expects one argument")
 @click.option("--rev", default=0, help="hash the history up to this revision (default: latest)")
-def hashkv(path: str, rev: int) -> None:
+@KEY_FILE
+def hashkv(path: str, rev: int, keys: Keys) -> None:
     """Show what `endpoint hashkv` would for a snapshot or a database: hashkv <filename>."""
+    path = in_the_clear(path, keys)
     require_complete(path)
     check_digest(path, required=False)
     try:
@@ -103,11 +111,13 @@ def hashkv(path: str, rev: int) -> None:
 @snapshot.command("verify")
 @takes("path", error="snapshot verify expects one argument")
 @click.option("--wal-dir", default="", help="the member's --wal-dir, if it has one")
-def verify(path: str, wal_dir: str) -> None:
+@KEY_FILE
+def verify(path: str, wal_dir: str, keys: Keys) -> None:
     """Check a backup or a stopped member completely: snapshot verify <filename or data directory>.
 
     Says which parts are intact, and exits with status 1 unless all are. Changes nothing.
     """
+    path = in_the_clear(path, keys)
     directories = Directories.under(path, wal_dir)
     try:
         if not os.path.isdir(path):
@@ -155,9 +165,11 @@ def verify(path: str, wal_dir: str) -> None:
 )
 @click.option("--mark-compacted", is_flag=True, help="implied by a bump")
 @click.option("--initial-memory-map-size", type=int, expose_value=False, hidden=True)
+@KEY_FILE
 def restore(
     *,
     path: str,
+    keys: Keys,
     data_dir: str,
     skip_hash_check: bool,
     bump_revision: int | None,
@@ -180,15 +192,16 @@ def restore(
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not LEFT_BY_RESTORES.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
-    require_complete(path)
+    plain = in_the_clear(path, keys)
+    require_complete(plain)
     if not skip_hash_check:
         flags["digest_of"] = check = partial(check_digest, required=True)
-        if not has_digest(path):
-            check(path)  # Fail before the work, not after it.
+        if not has_digest(plain):
+            check(plain)  # Fail before the work, not after it.
     try:
         owner = inherit_owner(data_dir, flags["wal_dir"])
         with owner, TERMINAL.counting("restore", in_bytes=True) as progress:
-            revision = restore_snapshot(path, data_dir=data_dir, advance=progress.advance, **flags)
+            revision = restore_snapshot(plain, data_dir=data_dir, advance=progress.advance, **flags)
     except (RestoreError, OSError) as error:
         fail(str(error))
     click.echo(f"Restored {path} to {data_dir}")
@@ -198,19 +211,25 @@ def restore(
 
 @snapshot.command("convert")
 @takes("path", "target", error="snapshot convert expects two arguments: a snapshot and a new file")
-def convert(path: str, target: str) -> None:
+@KEY_FILE
+def convert(path: str, target: str, keys: Keys) -> None:
     """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
 
     The file is data.mdb from a stopped member. It lacks the last writes if that member crashed or
     was lagging.
     """
-    require_complete(path)
-    check_digest(path, required=False)
-    if is_etcd_file(path):
+    source = in_the_clear(path, keys)
+    require_complete(source)
+    check_digest(source, required=False)
+    if is_etcd_file(source):
         fail(f"{path} is already in etcd's format, which both esker and etcd restore as it is")
     try:
-        with atomic_write(target) as part, TERMINAL.counting("convert", in_bytes=True) as progress:
-            to_etcd(path, part, progress.advance)
+        with (
+            atomic_write(target) as part,
+            encrypting(part, keys) as plain,
+            TERMINAL.counting("convert", in_bytes=True) as progress,
+        ):
+            to_etcd(source, plain, progress.advance)
     except (ConversionError, OSError) as error:
         fail(str(error))
     click.echo(f"Converted {path} to {target}, an etcd snapshot")

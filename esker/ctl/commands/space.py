@@ -20,6 +20,7 @@ from esker.analyzer.source import SourceError
 from esker.backup.moments import Moment, parse_moment
 from esker.backup.times import read_timeline
 from esker.client import Error, NoSpace
+from esker.ctl.key_file import KEY_FILE, in_the_clear
 from esker.ctl.options import (
     BACKUP,
     BAD_ARGUMENTS,
@@ -40,6 +41,7 @@ from esker.ctl.ui.page import page_of
 from esker.ctl.views.space import finding_lines, show_report, show_steps
 from esker.doctor.recovery import MemberState, NotReady, Recovery
 from esker.doctor.space_report import add_times, cluster_report, file_report, temporary_snapshot
+from esker.encryption import Keys
 from esker.objects.units import human_bytes
 
 FINDINGS_SHOWN = 3
@@ -58,6 +60,7 @@ _FROM = click.option(
 )
 @click.option("--elapsed", type=Duration(), help="the time between the two files of --since")
 @BACKUP
+@KEY_FILE
 @click.pass_context
 def space(
     ctx: click.Context,
@@ -68,6 +71,7 @@ def space(
     since: str,
     elapsed: float | None,
     backup: str | None,
+    keys: Keys,
 ) -> None:
     """Say whether the database of a cluster or a file (--from) needs attention, and what fills it.
 
@@ -84,11 +88,10 @@ def space(
     settings, start = Settings(parse_size(quota) if quota else None), _parse_since(since)
     client = None if path else new_client(no_deadline=True, table=False)
     try:
-        with (
-            temporary_snapshot(client, TERMINAL) if client and since else nullcontext(path) as file
-        ):
+        plain = nullcontext(in_the_clear(path, keys))
+        with temporary_snapshot(client, TERMINAL) if client and since else plain as file:
             if start:
-                report, keys = read_present(file, client, os.fsencode(prefix), settings)
+                report, current = read_present(file, client, os.fsencode(prefix), settings)
             elif client:
                 report = cluster_report(client, os.fsencode(prefix), TERMINAL)
             else:
@@ -96,11 +99,11 @@ def space(
             timeline = read_timeline(None if path else new_client(), backup)
             add_times(report, timeline)
             if start:
-                present = Present(file, client, keys, report, timeline)
-                earlier = _earlier(start, backup, present)
+                present = Present(file, client, current, report, timeline)
+                earlier = _earlier(start, backup, keys, present)
                 if elapsed:
                     earlier = earlier._replace(seconds=elapsed, basis="")
-                add_growth(report, keys, earlier)
+                add_growth(report, current, earlier)
     except SourceError as error:
         fail(str(error))
     if html:
@@ -120,10 +123,10 @@ def _parse_since(since: str) -> str | Moment:
         fail(f"--since: there is no file {since}, and {error}", BAD_ARGUMENTS)
 
 
-def _earlier(start: str | Moment, backup: str | None, present: Present) -> Earlier:
+def _earlier(start: str | Moment, backup: str | None, keys: Keys, present: Present) -> Earlier:
     if isinstance(start, str):
-        return from_file(start, present)
-    return from_backup(backup, start, present) if backup else from_history(start, present)
+        return from_file(in_the_clear(start, keys), present)
+    return from_backup(backup, keys, start, present) if backup else from_history(start, present)
 
 
 @space.command("explain")

@@ -17,6 +17,7 @@ import click
 from esker.analyzer.findings import counted
 from esker.backup.moments import Moment
 from esker.client import PermissionDenied, op
+from esker.ctl.key_file import KEY_FILE
 from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
@@ -32,6 +33,7 @@ from esker.ctl.options import (
 from esker.ctl.output import b64, emit
 from esker.ctl.parsing import Command
 from esker.ctl.progress import TERMINAL
+from esker.encryption import Keys
 from esker.objects.quoting import quoted
 from esker.undo.plan import Action, Change, LeaseOptions, Plan, Reason
 from esker.undo.saved import save
@@ -76,6 +78,7 @@ class Scope(NamedTuple):
 @click.option("--max-txn-ops", default=128, type=click.IntRange(1), help="keys per txn [128]")
 @click.option("--dry-run", is_flag=True, help="list every change without making any")
 @click.option("-y", "--yes", is_flag=True, help="skip the confirmation prompt")
+@KEY_FILE
 def undo(
     *,
     args: Sequence[str],
@@ -90,6 +93,7 @@ def undo(
     max_txn_ops: int,
     dry_run: bool,
     yes: bool,
+    keys: Keys,
 ) -> None:
     """Put the keys under a prefix back to a revision or a time: undo <prefix> --to 10m.
 
@@ -106,14 +110,14 @@ def undo(
     client = new_client().with_options(retry_timeout=RETRY_SECONDS)
     planner = Planner(client, *scope.key_range, TERMINAL)
     leases = LeaseOptions(drop_expired=drop_leases, revive=leased_keys)
-    revision, plan = planner.plan(Target(to, backup, generation, saved), leases)
+    revision, plan = planner.plan(Target(to, backup, generation, saved, keys), leases)
     work = list(batches(plan.changes, max_txn_ops))
     for line in _preview(plan, scope, revision, len(work), None if dry_run else KEYS_SHOWN):
         _say(line)
     if len(work) > 1 and not everything and planner.may_fill_quota(plan):
         _say(_LITTLE_ROOM)
     writer, before = Writer(client, cache(_warn_of_split)), None
-    command = ["eskerctl", *connection_flags(), "undo", *scope.arguments]
+    command = ["eskerctl", *connection_flags(), "undo", *scope.arguments, *keys.option]
     flags = ["--drop-leases"] if drop_leases else []
     if leased_keys:
         flags += ["--leased-keys"]
@@ -135,7 +139,7 @@ def undo(
                 revert += ["--leased-keys"]
             _say(f"To revert this undo: {shlex.join(revert)}")
             if not saved and len(work) > 1 and not generation:
-                saved = save(planner.origin(revision), plan.changes)
+                saved = save(planner.origin(revision), plan.changes, keys)
             _write(writer, work, again, saved)
     finally:
         if write_format() == "json":

@@ -433,7 +433,7 @@ def test_verify_reports_a_generation_that_is_kept_without_a_missed_change(backup
     first, *_ = verification.verify(
         Catalog.read(str(backup.path)), None, SILENT, cluster_required=False
     )
-    assert first[:2] == ("history", verification.WARNING)
+    assert first[:2] == ("generations", verification.WARNING)
 
 
 def test_a_generation_that_another_one_continues_expires(backup: Backup) -> None:

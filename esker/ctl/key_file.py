@@ -1,0 +1,51 @@
+"""The flag `--key-file` of the commands that read or write backups and snapshots."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from functools import partial
+
+import click
+
+from esker.ctl.options import BAD_ARGUMENTS, IO_ERROR, fail
+from esker.encryption import NO_KEYS, VARIABLE, EncryptionError, Keys, read_keys
+from esker.snapshots.files import decrypted
+
+
+def _read(ctx: click.Context, _param: click.Parameter, path: str | None) -> Keys:
+    path = os.environ.get(VARIABLE) if path is None else path
+    if path is None or ctx.resilient_parsing:
+        return NO_KEYS
+    try:
+        keys = read_keys(path)
+    except EncryptionError as error:
+        fail(str(error), BAD_ARGUMENTS)
+    if threading.current_thread() is threading.main_thread():
+        # Unwind, so that no decrypted copy is left behind in TMPDIR.
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) is signal.SIG_DFL:
+                signal.signal(number, lambda got, _: sys.exit(128 + got))
+                ctx.call_on_close(partial(signal.signal, number, signal.SIG_DFL))
+    return keys
+
+
+KEY_FILE = click.option(
+    "--key-file",
+    "keys",
+    metavar="FILE",
+    callback=_read,
+    help=f"age key that encrypts and decrypts the files; or set {VARIABLE}",
+)
+
+
+def in_the_clear(path: str, keys: Keys) -> str:
+    """Return `path` or, if it is encrypted, a decrypted copy that lasts until the command ends."""
+    try:
+        return click.get_current_context().with_resource(decrypted(path, keys))
+    except EncryptionError as error:
+        fail(str(error))
+    except OSError as error:
+        fail(f"cannot read {path}, or decrypt it to TMPDIR: {error.strerror}", IO_ERROR)

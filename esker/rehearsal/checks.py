@@ -1,0 +1,242 @@
+"""The steps of a rehearsal. A failure ends those that depend on it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from collections.abc import Generator, Iterator
+from dataclasses import replace
+from typing import NamedTuple
+
+from esker.client import BlockingClient, Compacted, Error, FutureRevision
+from esker.node.config.settings import NodeConfig
+from esker.node.files.bootstrap import BootstrapError, Directories
+from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory
+from esker.node.files.etcd_files.wal import segments_in
+from esker.node.net.auto_tls import with_auto_tls
+from esker.node.net.tls_expiry import WARNING_SECONDS, format_time
+from esker.node.runtime.failpoint import ignore
+from esker.node.runtime.logs import reason
+from esker.node.storage.adoption import V2_WARNING, Adoption, space_needed, way_back
+from esker.objects.units import human_bytes
+from esker.raft.wal.disk import OsDisk
+from esker.rehearsal import peers, trial
+from esker.rehearsal.live import CannotRehearse, Hash, LiveMember, read_hash
+from esker.snapshots.reporter import Reporter
+
+OK, NOTE, FAILED = "ok", "note", "FAILED"
+
+ATTEMPTS = 3
+"""A copy is spoiled if it catches etcd in the middle of a write, or overlaps a compaction."""
+NETWORK_BYTES_PER_SECOND = 100e6
+MEETING_SECONDS = 1.5
+"""How long the members take to find each other, and to elect a leader."""
+
+
+class Verdict(NamedTuple):
+    part: str
+    result: str
+    detail: str
+
+
+class Forecast(NamedTuple):
+    """`pause` is in seconds, and counts from the start of the last member."""
+
+    pause: float
+    database_bytes: int
+    way_back: list[str]
+
+
+class _Trial(NamedTuple):
+    found: EtcdDirectory
+    live: Hash
+    own: Hash
+    convert_seconds: float
+    start_seconds: float
+
+
+class Rehearsal:
+    """`scratch` is an empty, private directory. `forecast` is set once the copy has served."""
+
+    def __init__(self, config: NodeConfig, scratch: str, reporter: Reporter) -> None:
+        self.forecast: Forecast | None = None
+        self._config, self._scratch, self._reporter = config, scratch, reporter
+        self._paths = Directories.of(config)
+        self._copy = replace(config, data_dir=os.path.join(scratch, "copy"), wal_dir="")
+
+    def run(self, client: BlockingClient) -> Iterator[Verdict]:
+        """Raises CannotRehearse, SnapshotError, OSError and the client's errors."""
+        yield from self._check_flags()
+        if not (yield from self._check_directory()):
+            return
+        live = LiveMember(self._config, client)
+        # Any self-signed certificates are generated in the scratch directory.
+        secured = with_auto_tls(replace(self._config, data_dir=self._scratch))
+        self._copy = replace(secured, data_dir=self._copy.data_dir, wal_dir="")
+        if not (yield from self._check_certificates(live)):
+            return
+        try:
+            done = self._try_until_conclusive(live)
+        except BootstrapError as error:
+            yield Verdict("data", FAILED, self._with_real_paths(str(error), live))
+            return
+        found, size = done.found, trial.database_bytes(self._copy)
+        detail = f"a copy of etcd {live.status.version}'s files was converted, and has served"
+        yield Verdict("data", OK, detail)
+        if found.has_v2_keys:
+            yield Verdict("data", NOTE, V2_WARNING)
+        yield from self._compare_hashes(live, done)
+        yield from self._check_members(found)
+        pause = done.convert_seconds + done.start_seconds
+        if len(found.members) > 1:  # The others receive the database, and then start on it.
+            pause += size / NETWORK_BYTES_PER_SECOND + done.start_seconds + MEETING_SECONDS
+        voters = [each for each in found.members if not each.isLearner]
+        self.forecast = Forecast(pause, size, way_back(self._config, found, voters))
+
+    def _check_flags(self) -> Iterator[Verdict]:
+        config = self._config
+        yield Verdict("flags", OK, "esker accepts them")
+        notes = [*config.notes]
+        if not config.auto_compaction_retention:
+            notes.append(
+                "esker compacts old revisions by itself, which etcd does not with these flags. To"
+                " keep all history, add --auto-compaction-retention=0"
+            )
+        elif config.auto_compacts and config.compaction[0] != "space":
+            notes.append("esker keeps less history than the retention if the quota needs the room")
+        if not config.cors:
+            notes.append("web pages from other origins will be rejected, unless --cors lists them")
+        if config.log_format != "json":
+            notes.append("the log will be key=value pairs. For JSON, add --log-format=json")
+        yield from (Verdict("flags", NOTE, note) for note in notes)
+
+    def _check_directory(self) -> Generator[Verdict, None, bool]:
+        """Check the real directory before the copy takes space, perhaps from the same disk."""
+        data_dir, database = self._config.data_dir, os.path.join(self._paths.snap, DATABASE)
+        adoption = Adoption(self._config, OsDisk(), ignore)
+        os.listdir(data_dir)  # Without the permission, it would look empty.
+        try:
+            if not adoption.is_needed():
+                raise CannotRehearse(f"{data_dir} has no files of etcd. Check --data-dir")
+            adoption.check_directory()
+        except BootstrapError as error:
+            yield Verdict("disk", FAILED, str(error))
+            return False
+        needed, free = space_needed(os.path.getsize(database)), shutil.disk_usage(data_dir).free
+        detail = (
+            f"the switch needs {human_bytes(needed)} in {data_dir}, which has {human_bytes(free)}"
+        )
+        yield Verdict("disk", OK, detail)
+        if (owner := os.stat(database).st_uid) != os.geteuid():
+            detail = (
+                f"etcd's files belong to user {owner}. Rehearse as that user to check its access"
+            )
+            yield Verdict("disk", NOTE, detail)
+        return True
+
+    def _check_certificates(self, live: LiveMember) -> Generator[Verdict, None, bool]:
+        try:
+            expiry = peers.check_certificates(self._copy, live.member.peerURLs)
+        except OSError as error:
+            yield Verdict("certificates", FAILED, reason(error))
+            return False
+        if expiry:
+            yield Verdict("certificates", OK, "esker accepts this member's")
+        for flag, end in expiry.items():
+            if end - time.time() < WARNING_SECONDS:
+                yield Verdict("certificates", NOTE, f"--{flag} expires at {format_time(end)}")
+        if self._config.trusted_ca_file:
+            detail = (
+                "unlike etcd, esker rejects clients whose RSA key has fewer than 2048 bits. To test"
+                " a client's certificate, give it in --cert and --key"
+            )
+            yield Verdict("certificates", NOTE, detail)
+        return True
+
+    def _try_until_conclusive(self, live: LiveMember) -> _Trial:
+        """Raises BootstrapError once two copies in a row have been refused for the same reason."""
+        refusal = ""
+        for _ in range(ATTEMPTS):
+            try:
+                done = self._try(live)
+            except BootstrapError as error:
+                if str(error) == refusal:
+                    raise
+                refusal = str(error)
+            except (Compacted, FutureRevision):
+                continue
+            else:
+                if done.own.is_comparable(done.live):
+                    return done
+        if refusal:
+            raise BootstrapError(refusal)
+        raise CannotRehearse("etcd has compacted during every attempt. Pause that, and try again")
+
+    def _try(self, live: LiveMember) -> _Trial:
+        shutil.rmtree(self._copy.data_dir, ignore_errors=True)
+        self._require_scratch_space(live)
+        expected = live.copy(Directories.of(self._copy), self._reporter)
+        began = time.monotonic()
+        found = trial.adopt(self._copy, self._reporter)
+        converted = time.monotonic()
+        if found.member != live.member.ID:
+            raise CannotRehearse(f"{self._config.data_dir} does not belong to {live.member.name}")
+        settings = live.client.settings
+        is_tls = settings.address_of(live.client.endpoints[0]).is_tls
+        with trial.running(self._copy, settings, is_tls=is_tls) as client:
+            started = time.monotonic()
+            try:
+                own = read_hash(client, expected)
+            except (Compacted, FutureRevision):
+                raise
+            except Error as error:
+                raise BootstrapError(
+                    f"etcd serves this client, but esker does not: {error}"
+                ) from error
+        return _Trial(found, expected, own, converted - began, started - converted)
+
+    def _require_scratch_space(self, live: LiveMember) -> None:
+        """The scratch directory may share etcd's disk, which must not fill up."""
+        wal = sum(map(os.path.getsize, segments_in(live.wal_dir)))
+        needed = wal + live.status.dbSize + space_needed(live.status.dbSize)
+        if (free := shutil.disk_usage(self._scratch).free) < needed:
+            raise CannotRehearse(
+                f"the copy needs {human_bytes(needed)} in {os.path.dirname(self._scratch)}, which"
+                f" has {human_bytes(free)}. Set TMPDIR to a directory with more room"
+            )
+
+    def _with_real_paths(self, text: str, live: LiveMember) -> str:
+        text = text.replace(Directories.of(self._copy).wal, live.wal_dir)
+        return text.replace(self._copy.data_dir, self._config.data_dir)
+
+    def _compare_hashes(self, live: LiveMember, done: _Trial) -> Iterator[Verdict]:
+        """Any member's data may become the cluster's, so all must agree."""
+        own = done.own
+        equal: list[str] = []
+        different: list[str] = []
+        for member in (each for each in live.members if each.name and not each.isLearner):
+            try:
+                is_known = live.member.ID == member.ID
+                theirs = done.live if is_known else read_hash(live.client_of(member), own)
+                if not theirs.is_comparable(own):
+                    raise Error("it has compacted meanwhile")
+            except Error as error:
+                yield Verdict("hash", NOTE, f"{member.name} was not compared: {error}")
+            else:
+                (equal if theirs.value == own.value else different).append(member.name)
+        found = f"the copy has {own.value} at revision {own.revision}"
+        if different or own.value != done.live.value:
+            detail = (
+                f"{found}, which differs from etcd's on {', '.join(sorted(different))}."
+                " Do not switch. If etcd's members differ from each other, replace the damaged one"
+            )
+            yield Verdict("hash", FAILED, detail)
+        else:
+            yield Verdict("hash", OK, f"{found}, like etcd on {', '.join(sorted(equal))}")
+
+    def _check_members(self, found: EtcdDirectory) -> Iterator[Verdict]:
+        problems = list(peers.obstacles(self._copy, found))
+        yield from (Verdict("members", FAILED, problem) for problem in problems)
+        if not problems and len(found.members) > 1:
+            yield Verdict("members", OK, "esker reaches every member at its peer URL")

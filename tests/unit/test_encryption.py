@@ -1,0 +1,105 @@
+"""Key files, and the age format."""
+
+from __future__ import annotations
+
+import errno
+import os
+from io import BytesIO
+from pathlib import Path
+
+import pyrage
+import pytest
+
+from esker.encryption import EncryptionError, Keys, read_keys
+
+
+def new_key() -> str:
+    """What age-keygen writes."""
+    identity = pyrage.x25519.Identity.generate()
+    return f"# created: 2027-01-09T12:00:00Z\n# public key: {identity.to_public()}\n{identity}\n"
+
+
+def key_file(path: Path, *keys: str) -> Keys:
+    path.write_text("".join(keys) or new_key())
+    return read_keys(str(path))
+
+
+def packed(keys: Keys, *chunks: bytes) -> bytes:
+    keys.pack(chunks, target := BytesIO())
+    return target.getvalue()
+
+
+def unpacked(keys: Keys, data: bytes) -> bytes:
+    keys.unpack(BytesIO(data), target := BytesIO(), "the file")
+    return target.getvalue()
+
+
+def test_the_first_key_encrypts_and_all_decrypt(tmp_path: Path) -> None:
+    texts, data = [new_key(), new_key()], os.urandom(3 << 20)
+    new, old = key_file(tmp_path / "new", texts[0]), key_file(tmp_path / "old", texts[1])
+    both = key_file(tmp_path / "both", *texts)
+    assert f"public key: {both.current}" in texts[0]
+    assert unpacked(both, packed(old, data[:5], b"", data[5:])) == data
+    assert unpacked(new, packed(both, data)) == data
+    with pytest.raises(EncryptionError, match=r"no key in .*old opens the file"):
+        unpacked(old, packed(both, data))
+    with pytest.raises(EncryptionError, match="--key-file"):
+        unpacked(Keys(), packed(both, data))
+
+
+@pytest.mark.parametrize("kept", [30, 300, 70_000, -1])
+def test_a_truncated_file_is_rejected(tmp_path: Path, kept: int) -> None:
+    keys = key_file(tmp_path / "key")
+    with pytest.raises(EncryptionError, match="truncated"):
+        unpacked(keys, packed(keys, os.urandom(200_000))[:kept])
+
+
+@pytest.mark.parametrize("size", [1, 1 << 20])
+def test_a_full_disk_is_reported(tmp_path: Path, size: int) -> None:
+    """pyrage drops the error of its last write."""
+    keys = key_file(tmp_path / "key")
+    with open("/dev/full", "wb", buffering=0) as full, pytest.raises(OSError) as caught:
+        keys.pack([os.urandom(size)], full)
+    assert caught.value.errno == errno.ENOSPC
+
+
+def test_an_interrupt_passes_through(tmp_path: Path) -> None:
+    def chunks():
+        yield b"data"
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        key_file(tmp_path / "key").pack(chunks(), BytesIO())
+
+
+def test_a_key_file_as_people_save_it(tmp_path: Path) -> None:
+    text, path = new_key(), tmp_path / "key"
+    expected = key_file(path, text).names
+    path.write_bytes(f"\ufeff{text}\n  \n".replace("\n", " \r\n").encode())
+    assert read_keys(str(path)).names == expected
+
+
+@pytest.mark.parametrize(
+    ("contents", "message"),
+    [
+        (b"", "has no key"),
+        (new_key().encode()[:-5], "on line 3"),
+        (new_key().encode("utf-16"), "UTF-16"),
+        (b"age1qyqszqgpqyqszqgpqyqszqgp\n", "public key on line 1"),
+        (b"-----BEGIN EC PRIVATE KEY-----\n", "TLS key"),
+        (b"age-encryption.org/v1\n-> scrypt", "itself encrypted"),
+    ],
+    ids=range(6),
+)
+def test_an_unusable_key_file(tmp_path: Path, contents: bytes, message: str) -> None:
+    (tmp_path / "key").write_bytes(contents)
+    with pytest.raises(EncryptionError, match=message) as caught:
+        read_keys(str(tmp_path / "key"))
+    assert contents[-30:-10].decode("latin-1") not in str(caught.value) or not contents
+
+
+def test_a_key_in_place_of_its_path_is_not_repeated() -> None:
+    key = new_key().splitlines()[-1]
+    with pytest.raises(EncryptionError, match="path") as caught:
+        read_keys(key)
+    assert key not in str(caught.value)
