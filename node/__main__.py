@@ -1,4 +1,4 @@
-"""The `esker` command, except for `esker local`: runs one member.
+"""The `esker` command, except for `esker local` and `esker rehearse`: runs one member.
 
 Exit status: 0 after a signal, 1 if the member failed to start or hit a fatal error, 2 if the
 configuration is invalid.
@@ -12,17 +12,21 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 
 import msgspec
 import uvloop
 
 from esker.mvcc.errors import MvccError
+from esker.node.activity.audit_file import AuditFile
 from esker.node.api.version import API_VERSION, VERSION
 from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity.start import Memory, Restart
 from esker.node.member.announcer import Announcer
+from esker.node.member.client_port import new_client_port
 from esker.node.member.lifecycle import run_member
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
@@ -109,11 +113,21 @@ def run(config: NodeConfig, hit: Hit) -> int:
     except OSError as error:
         print(f"esker: --log-outputs: {logs.reason(error)}", file=sys.stderr)
         return 2
+    try:
+        audit = AuditFile(config.audit_log) if config.audit_log else None
+    except OSError as error:
+        print(f"esker: --audit-log: {logs.reason(error)}", file=sys.stderr)
+        return 2
     for note in config.notes:
         log.warning(note)
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_serve(config, hit, announcer))
+        with ExitStack() as stack:
+            if audit:
+                stack.callback(audit.close)
+            # This outlasts a restart, during which no handler is installed.
+            stack.callback(signal.signal, signal.SIGHUP, signal.SIG_IGN)
+            runner = stack.enter_context(asyncio.Runner(loop_factory=uvloop.new_event_loop))
+            runner.run(_serve(config, hit, announcer, audit))
     except Restart as restart:
         log.warning("restarting", extra={"reason": str(restart)})
         logging.shutdown()
@@ -126,12 +140,15 @@ def run(config: NodeConfig, hit: Hit) -> int:
     return 0
 
 
-async def _serve(config: NodeConfig, hit: Hit, announcer: Announcer | None) -> None:
+async def _serve(
+    config: NodeConfig, hit: Hit, announcer: Announcer | None, audit: AuditFile | None
+) -> None:
     shutdown = Shutdown()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reopen_logs, audit)
     _on_stop_signal(_exit_during_startup)
     # A start that takes longer than this mostly waits, for peers or the disk.
     asyncio.get_running_loop().call_later(0.1, import_http1)
-    seams = Seams(hit=hit)
+    seams = Seams(hit=hit, port=partial(new_client_port, audit_file=audit))
     if announcer:
         seams = seams._replace(waiting_port=announcer.open_waiting_port)
 
@@ -155,6 +172,13 @@ async def _serve(config: NodeConfig, hit: Hit, announcer: Announcer | None) -> N
         waiting_for=announcer.waiting if announcer else lambda _: None,
         memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
     )
+
+
+def _reopen_logs(audit: AuditFile | None) -> None:
+    logs.reopen()
+    if audit:
+        audit.reopen()
+    log.info("reopened the logs on SIGHUP")
 
 
 def _on_stop_signal(handler: Callable[[], None]) -> None:

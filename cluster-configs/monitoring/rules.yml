@@ -172,6 +172,13 @@ groups:
   # A job may have two processes, and one that works is enough.
   - name: esker-backup
     rules:
+      - alert: EskerAuditLogFailing
+        expr: esker_audit_log_failing == 1 or increase(esker_audit_log_lost_lines_total[10m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log, or has had to drop lines."
+          solution: "The member's log has the cause. Make room on that disk; no restart is needed."
+
       - alert: EskerBackupBehind
         expr: min by (namespace, job) (esker_backup_age_seconds) > 60
         for: 5m

@@ -73,7 +73,7 @@ class Abandoned(Exception):
 class CallLog:
     """Decides which calls to log, and limits the rate.
 
-    - `seconds_min`, `audited`: only a call that took longer, or has one of these methods, needs
+    - `seconds_min`, `methods`: only a call that took longer, or has one of these methods, needs
       `consider`.
     - `_lines`: how many lines of each kind were due in this period, which ends at `_until`.
     """
@@ -83,7 +83,7 @@ class CallLog:
         self._unary_seconds = config.warning_unary_request_duration / 1e3
         self._apply_seconds = config.warning_apply_duration / 1e3
         self.seconds_min = min(self._unary_seconds, self._apply_seconds)
-        self.audited = _DELETING | {rpc.name for rpc in RPCS if rpc.logged}
+        self.methods = _DELETING | {rpc.name for rpc in RPCS if rpc.logged}
         self._disk_seconds = disk_seconds
         self._lines: Counter[tuple[str, str, str]] = Counter()
         self._until = 0.0
@@ -94,11 +94,9 @@ class CallLog:
         if method in _DELETING:
             if ranges := _deleted_ranges(request, result):
                 self._range_delete(call, result, ranges, now)
-        elif method in self.audited and getattr(request, "action", True):  # 0 only reads.
+        elif method in self.methods and is_administrative(request):
             if self._admit(ADMINISTRATIVE, method, _outcome(result), now):
-                fields: Fields = {"request": " ".join(_arguments(request))}
-                if isinstance(result, m.MemberAddResponse) and result.member is not None:
-                    fields["added"] = f"{result.member.ID:x}"
+                fields = administrative_fields(request, result)
                 log.info(ADMINISTRATIVE, extra=_line(call, result, fields, now))
             if method != "KV/Compact":
                 return  # Most of them are slow by nature, and the line has the duration.
@@ -159,14 +157,28 @@ class CallLog:
             self._lines.clear()
 
 
+def is_administrative(request: object) -> bool:
+    """For a request of an RPC that is `logged`. The action 0 only reads."""
+    return bool(getattr(request, "action", True))
+
+
+def administrative_fields(request: object, result: object) -> Fields:
+    fields: Fields = {"request": " ".join(_arguments(request))}
+    if isinstance(result, m.MemberAddResponse) and result.member is not None:
+        fields["added"] = f"{result.member.ID:x}"
+    return fields
+
+
+def error_text(call: Call, error: Exception) -> str:
+    if isinstance(error, Abandoned):
+        return "the client gave up"
+    # The decoder's message may quote the request.
+    return "invalid request" if call.request is None else printable(status_of(error).text)
+
+
 def _line(call: Call, result: object, fields: Fields, now: float) -> Fields:
     line = {"method": call.method, "user": printable(call.user), "client": call.account.peer}
-    error = ""
-    if isinstance(result, Abandoned):
-        error = "the client gave up"
-    elif isinstance(result, Exception):
-        # The decoder's message may quote the request.
-        error = "invalid request" if call.request is None else printable(status_of(result).text)
+    error = error_text(call, result) if isinstance(result, Exception) else ""
     took = human_duration(now - call.arrived, exact=True)
     everything = line | fields | {"error": error, "took": took}
     return {name: value for name, value in everything.items() if value != ""}

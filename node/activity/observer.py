@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from esker.mvcc.kv import WatchMessage
 from esker.mvcc.watch.watch_stream import WatchStream
+from esker.node.activity.audit import METHODS, Audit
 from esker.node.activity.call_log import Call, CallLog
 from esker.node.apply.txn import is_read_only
 from esker.node.runtime.histograms import Durations, doubling
@@ -34,7 +35,7 @@ _CLAIMS = (m.LockRequest, m.CampaignRequest, m.LeaderRequest)
 
 
 class Observer:
-    """Passes calls to the log and, during a measurement, counts them.
+    """Passes calls to the logs and, during a measurement, counts them.
 
     - `traffic`: the measurement in progress. Without one, nothing is counted.
     - `latencies`: the number of reads and writes so far, by index in LATENCY_BOUNDS. A Prometheus
@@ -44,8 +45,11 @@ class Observer:
     - `_waiting`: the callers of `measure`.
     """
 
-    def __init__(self, log: CallLog, scheduler: Scheduler, durations: Durations) -> None:
+    def __init__(
+        self, log: CallLog, scheduler: Scheduler, durations: Durations, audit: Audit | None
+    ) -> None:
         self.log = log
+        self._audit = audit
         self.traffic: Traffic | None = None
         self.latencies = [0] * len(LATENCY_BOUNDS)
         self.watching: dict[WatchStream, tuple[Account, str]] = {}
@@ -58,11 +62,13 @@ class Observer:
         log, traffic, seconds = self.log, self.traffic, now - call.arrived
         method, request = call.method, call.request
         if type(request) is m.TxnRequest and is_read_only(request):
-            method = "KV/ReadonlyTxn"  # It deletes nothing, so it is not audited.
+            method = "KV/ReadonlyTxn"  # It changes nothing, so it is not logged.
+        if self._audit is not None and method in METHODS:
+            self._audit.record(call, result)
         self._durations.observe((method, isinstance(result, Exception)), seconds)
         if call.method in _TIMED:
             self.latencies[bisect_left(LATENCY_BOUNDS, seconds)] += 1
-        if seconds > log.seconds_min or method in log.audited:
+        if seconds > log.seconds_min or method in log.methods:
             log.consider(call, result, sent_bytes, now)
         if traffic is None:
             return
@@ -93,7 +99,9 @@ class Observer:
             self.traffic.cell(stream.account, stream.user, stream.method).read += size
 
     def stream_ended(self, stream: Call, error: Exception | None, now: float) -> None:
-        if stream.method in self.log.audited:
+        if self._audit is not None and stream.method in METHODS:
+            self._audit.record(stream, error)
+        if stream.method in self.log.methods:
             self.log.consider(stream, error, 0, now)
         if self.traffic is not None and error is not None:
             self.traffic.cell(stream.account, stream.user, stream.method).errors += 1

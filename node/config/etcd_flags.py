@@ -112,6 +112,7 @@ OTHER_DEFAULTS: Mapping[str, str] = {
 """etcd's default, with an explanation, for each flag whose default differs."""
 
 ONLY_ESKER = (
+    "audit-log",
     "scrub-interval",
     "auto-compaction-quota-percent",
     "auto-compaction-undo-window",

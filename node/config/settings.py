@@ -348,6 +348,9 @@ class NodeConfig:
     log_outputs: tuple[str, ...] = _log(
         values.words, ("default",), "stderr (the default), stdout, or file paths"
     )
+    audit_log: str = _log(
+        str, "", "file that gets a JSON line for each write, administrative call and login"
+    )
     enable_log_rotation: bool = _log(
         values.boolean, False, "rotate the log file when it reaches its maximum size"
     )

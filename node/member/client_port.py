@@ -10,8 +10,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from math import inf
 
+from esker.node.activity.audit import Audit
+from esker.node.activity.audit_file import AuditFile
 from esker.node.activity.call_log import CallLog
 from esker.node.activity.observer import Observer
 from esker.node.apply.members import is_under_repair
@@ -87,12 +90,17 @@ class ClientPort:
         await self.tasks.stop()
 
 
-def new_client_port(parts: Parts) -> ClientPort:
+def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> ClientPort:
     """Create the services and the server, and give each object the parts that it uses."""
     config, consensus, access, replica = parts.config, parts.consensus, parts.access, parts.replica
     loop, applier, watches = asyncio.get_running_loop(), replica.applier, parts.watches
     tasks, log = RequestTasks(parts.scheduler), CallLog(config, parts.driver.wal.longest_wait)
-    observer = Observer(log, parts.scheduler, parts.histograms.requests)
+    audit = Audit(audit_file.add, applier.auth.has_user) if audit_file is not None else None
+    observer = Observer(log, parts.scheduler, parts.histograms.requests, audit)
+
+    def metrics() -> bytes:
+        own = audit_file.metrics() if audit_file else ()
+        return render(chain(parts.metrics(), own), parts.histograms, counters)
 
     def revision() -> int:
         return replica.store.current_rev  # A snapshot replaces the store.
@@ -148,7 +156,7 @@ def new_client_port(parts: Parts) -> ClientPort:
     pages = Pages(
         parts.scheduler,
         Health(consensus, parts.reader, applier.alarms, counters),
-        lambda: render(parts.metrics(), parts.histograms, counters),
+        metrics,
         partial(_variables, consensus, replica, connections),
         lambda: history.page(loop.time()),
     )

@@ -16,6 +16,7 @@ import re
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -132,6 +133,14 @@ def configure(
     for handler in handlers:
         handler.setFormatter(JsonFormatter(node) if json_lines else KeyValueFormatter(node))
     logging.basicConfig(level=LEVELS[level], handlers=handlers, force=True)
+
+
+def reopen() -> None:
+    """Create the files that have been renamed or deleted, without waiting for their next line."""
+    for handler in logging.getLogger().handlers:
+        if hasattr(handler, "reopenIfNeeded"):
+            with suppress(OSError), handler.lock or nullcontext():
+                handler.reopenIfNeeded()
 
 
 def _handler(output: str, rotation: Rotation | None) -> logging.Handler:

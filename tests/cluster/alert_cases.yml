@@ -239,6 +239,19 @@ EskerCertificateExpiring:
   in 10 days:
     series: esker_certificate_expiry_timestamp_seconds{job="esker",instance="n1",flag="cert-file"} 864000x15
 
+EskerAuditLogFailing:
+  a full disk, or lines that were dropped:
+    series: |
+      esker_audit_log_failing{job="esker",instance="n1"} 1x15
+      esker_audit_log_lost_lines_total{job="esker",instance="n2"} 0+5x15
+    fires:
+      n1 cannot write its audit log, or has had to drop lines.: { severity: critical, job: esker, instance: n1 }
+      n2 cannot write its audit log, or has had to drop lines.: { severity: critical, job: esker, instance: n2 }
+  lines were dropped long ago:
+    series: |
+      esker_audit_log_failing{job="esker",instance="n1"} 0x15
+      esker_audit_log_lost_lines_total{job="esker",instance="n1"} 5x15
+
 EskerBackupBehind:
   it is stuck, and the backup in another namespace works:
     series: |

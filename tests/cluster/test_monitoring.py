@@ -170,7 +170,9 @@ def test_every_alert_fires_in_one_case_and_is_silent_in_another() -> None:
 
 def test_the_cases_use_only_series_that_exist(new_cluster: NewCluster, tmp_path: Path) -> None:
     certificate, key = Authority(tmp_path).issue("member")
-    cluster = new_cluster(1, cert_file=certificate, key_file=key).start()
+    cluster = new_cluster(
+        1, cert_file=certificate, key_file=key, audit_log=tmp_path / "log"
+    ).start()
     client = cluster[0].client
     quota = {"action": "SET", "prefix": b64(b"/"), "max_bytes": 1, "max_keys": 1}
     client.call("maintenance/quota/prefix", quota)

@@ -16,6 +16,7 @@ from esker.node.config.load import load
 from tests.cluster.harness import wait_until
 from tests.docs.pages import Step, pattern, steps
 from tests.tidy.source import ROOT
+from tests.unit.test_encryption import new_key
 
 FOLDER = ROOT / "cluster-configs/systemd"
 INSTALL, START, *USE, REMOVE = steps(
@@ -48,9 +49,8 @@ def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
 
 
 def test_the_member_is_never_given_up() -> None:
-    """By default, systemd gives up after five starts in ten seconds, takes SIGHUP for a clean exit,
-    and stops a service if the kernel kills one of its children.
-    """
+    """By default, systemd gives up after five starts in ten seconds, and stops a service if
+    the kernel kills one of its children."""
     lines = set((FOLDER / "esker.service").read_text().splitlines())
     assert lines >= {"StartLimitIntervalSec=0", "Restart=always", "OOMPolicy=continue"}
 
@@ -111,12 +111,15 @@ def check(run: Run, step: Step) -> None:
 
 
 def check_backup(run: Run) -> None:
-    install, start = steps(ROOT / "docs/backups.md", test="tests/package/test_systemd.py")
-    check(run, install)
+    *install, start = steps(ROOT / "docs/backups.md", test="tests/package/test_systemd.py")
+    run(f"echo {new_key().splitlines()[-1]} >backup.key")
+    for step in install:
+        check(run, step)
     run("sed -i 's/10.0.0.1/127.0.1.1/' /etc/esker/esker-backup.env")
     check(run, start)
-    verify = "/opt/esker/bin/eskerctl backup verify /var/lib/esker-backup"
+    verify = "/opt/esker/bin/eskerctl backup verify /var/lib/esker-backup --key-file backup.key"
     wait_until("the backup equals the cluster", lambda: "cluster: ok" in run(verify).stdout)
+    assert "encryption: ok" in run(verify).stdout
     run("systemctl disable --now esker-backup")
     assert run("systemctl show --property=Result --value esker-backup").stdout == "success\n"
     run("rm -r /etc/systemd/system/esker-backup.* /var/lib/esker-backup /var/lib/private/esker-*")
@@ -134,11 +137,17 @@ def test_commands_of_the_page(machine: Run) -> None:
     for step in (START, *USE):
         check(machine, step)
 
-    machine("systemctl kill --signal=HUP esker")
+    assert machine("systemctl reload esker").returncode == 0
+    journal = "journalctl --unit esker"
+    wait_until("it reloads", lambda: "reopened the logs" in machine(journal).stdout)
+    machine("echo ETCD_AUDIT_LOG=/var/log/esker/audit.log >>/etc/esker/esker.env")
+    machine("systemctl kill --signal=TERM esker")
     state = "systemctl show --property=NRestarts --property=ActiveState esker"
     restarted = {"NRestarts=1", "ActiveState=active"}
     wait_until("esker is started again", lambda: set(machine(state).stdout.split()) == restarted)
     assert machine("/opt/esker/bin/eskerctl get color").stdout == "color\nred\n"
+    machine("/opt/esker/bin/eskerctl put audited yes")
+    wait_until("it is logged", lambda: "audited" in machine("cat /var/log/esker/audit.log").stdout)
 
     check_backup(machine)
 

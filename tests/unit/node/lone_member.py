@@ -110,7 +110,7 @@ class LoneDriver:
 class LoneMember:
     """`parts` behind `client_port`, which listens on `address` once it has started."""
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, audit_file: Any = None, **settings: Any) -> None:
         machine, histograms = Machine(), Histograms()
         backend: Any = machine.backend
         backend.info = lambda: SimpleNamespace(readers=0, rebuilding="")
@@ -150,7 +150,7 @@ class LoneMember:
         )._replace(database=elsewhere, member_changes=elsewhere, space_reports=elsewhere)
         replica.role_changed(SoftState(leader=MEMBER, role=Role.LEADER), TERM)
         self.auth = self.parts.access
-        self.client_port = new_client_port(self.parts)
+        self.client_port = new_client_port(self.parts, audit_file)
         self.counters = self.client_port.calls.counters
         self.methods = {method.rpc.name: method for method in self.counters.methods}
         self.address = ("", 0)
