@@ -83,14 +83,18 @@ nav:
       - moving-from-etcd.md
       - kubernetes.md
   - Deploy:
+      - production.md
       - installation.md
       - helm.md
+      - members.md
       - tls.md
+      - audit-log.md
       - monitoring.md
       - backups.md
       - compaction.md
   - Incidents:
       - troubleshooting.md
+      - self-repair.md
       - space.md
       - console.md
       - undo.md
@@ -101,5 +105,4 @@ nav:
       - metrics.md
       - limits.md
       - benchmark.md
-      - self-repair.md
       - decisions.md

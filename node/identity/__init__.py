@@ -1,4 +1,4 @@
-"""Who a member is: how it starts, joins and recovers. docs/self-repair.md has the rules.
+"""Who a member is: how it starts, joins and recovers. node/identity/README.md has the rules.
 
 description  what each process says about itself
 facts        the inputs: the flags, the files, and those descriptions

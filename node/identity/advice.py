@@ -59,7 +59,7 @@ _ADVICE = {
     ),
     Row.MISSING_VOTERS: Advice(
         "the other members",
-        "The {cluster} has a seat for this member, but {missing}. This member may have run before"
+        "The {cluster} lists this member, but {missing}. This member may have run before"
         " and been wiped, and then the only copy of some writes may be there. Start the other"
         " members. If their data is lost, {recover}",
     ),
@@ -187,7 +187,7 @@ def advise(
         check=_what_to_check(config, disk, is_empty=is_empty),
         cluster=name_of(home),
         seat=_member(seat) if seat else "",
-        seatless=f"The {name_of(home)} has no seat for these files; to join it, {join}. "
+        seatless=f"The {name_of(home)} has no member at this address; to join it, {join}. "
         if home and not seat
         else "",
         peer_urls=f" at {listed}" if listed else "",

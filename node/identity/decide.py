@@ -1,7 +1,7 @@
 """Decides who a member is, from its flags, its files and what its peers say.
 
 `decide` is pure. A starting member calls it until it may run, and a running one whenever it hears
-from a process that is not connected to it. docs/self-repair.md has the terms, and the same table.
+from a process that is not connected to it. README.md has the terms, and the same table.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Action(Enum):
 
 
 class Row(Enum):
-    """The table in docs/self-repair.md, in its order."""
+    """The table in node/identity/README.md, in its order."""
 
     CHANGING = "changing", Action.WAIT
     FORCE_REFUSED = "force-refused", Action.EXIT

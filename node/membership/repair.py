@@ -1,4 +1,4 @@
-"""Replaces a member whose data is damaged, without an operator (docs/self-repair.md).
+"""Replaces a member whose data is damaged, without an operator (node/identity/README.md).
 
     the damaged member                      the leader
       finds its cluster and its seat  ◄──   probes the members that are disconnected

@@ -4,8 +4,8 @@
     member/wal.damaged-1        the files, once the cluster has agreed to replace the member
     member/DAMAGED.damaged-1    why they were moved aside
 
-Other damage is not recorded: every start looks for it again. docs/self-repair.md has the procedure
-and why it is safe.
+Other damage is not recorded: every start looks for it again. node/identity/README.md says why a
+repair is safe.
 """
 
 from __future__ import annotations

@@ -39,7 +39,8 @@ def start(tmp_path):
 
 @pytest.mark.gate
 def test_the_worker_in_the_readme(start):
-    code, *_ = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    (code,) = (each for each in blocks if "asyncio.run" in each)
     assert len(code.splitlines()) < 30
     first = start("-c", code)
     done = [first.stdout.readline()]

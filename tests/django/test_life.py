@@ -120,7 +120,7 @@ def test_gunicorn(project: Project, preload: list[str]) -> None:
 
 def test_the_readme(project: Project) -> None:
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    (setting,) = (each for each in blocks if "TASKS" in each)
+    setting = "".join(each for each in blocks if "TASKS" in each)
     (tasks,) = (each for each in blocks if "@task" in each)
     if project.run("-c", "import django.tasks").returncode:
         tasks = tasks.replace("django.tasks", "django_tasks")

@@ -59,12 +59,31 @@ case $name in
   n2) client=127.0.0.1:22379 peer=127.0.0.1:22380 ;;
   n3) client=127.0.0.1:32379 peer=127.0.0.1:32380 ;;
 esac
-CLIENT=$client PEER=$peer esker --name $name --data-dir $name.esker --initial-cluster \
-  n1=http://127.0.0.1:2380,n2=http://127.0.0.1:22380,n3=http://127.0.0.1:32380 \
+s=${SCHEME:-http}
+esker --name $name --data-dir $name.esker \
+  --listen-client-urls $s://$client --advertise-client-urls $s://$client \
+  --listen-peer-urls $s://$peer --initial-advertise-peer-urls $s://$peer \
+  --initial-cluster n1=$s://127.0.0.1:2380,n2=$s://127.0.0.1:22380,n3=$s://127.0.0.1:32380 \
   "$@" >>$name.log 2>&1 &
 echo $! >$name.pid
 """,
     "start-members": 'for name in n1 n2 n3; do start-member $name "$@"; done\n',
+    # The arguments are the file's name, the common name, and the CA's file.
+    "issue": """
+ca=${3:-ca}
+openssl req -x509 -newkey rsa:2048 -nodes -days 9 -subj /CN=$2 -CA $ca.crt -CAkey $ca.key \
+  -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout $1.key -out $1.crt
+""",
+    "make-certificates": """
+openssl req -x509 -newkey rsa:2048 -nodes -days 9 -subj /CN=esker-ca -keyout ca.key -out ca.crt
+for name in n1 n2 n3; do issue $name esker-member; done
+issue root root
+""",
+    "start-secure-member": """
+SCHEME=https start-member $1 --client-cert-auth --peer-client-cert-auth \
+  --cert-file $1.crt --key-file $1.key --trusted-ca-file ca.crt \
+  --peer-cert-file $1.crt --peer-key-file $1.key --peer-trusted-ca-file ca.crt
+""",
     # The arguments are its directory, client address and peer address. It gets one key.
     "start-etcd": """
 etcd --name n1 --data-dir $1 --listen-client-urls http://$2 --advertise-client-urls http://$2 \

@@ -1,4 +1,4 @@
-"""What a member does in the situations of docs/self-repair.md, recoveries aside."""
+"""What a member does in the situations of node/identity/README.md, recoveries aside."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.gate
 
 
 def test_the_manual_has_the_same_table() -> None:
-    page = (ROOT / "docs/self-repair.md").read_text()
+    page = (ROOT / "node/identity/README.md").read_text()
     actions = {"offer an ID": "offer", "birth, alone": "birth"}
     rows = re.findall(r"\| ([^|]+) \| `([a-z-]+)` \|\n", page)
     listed = [(name, actions.get(action, action)) for action, name in rows]
