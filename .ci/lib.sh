@@ -118,8 +118,8 @@ install_compiler() { debian cc gcc libc6-dev && debian python3-config python3-de
 
 install_etcd() { debian etcd etcd-server && debian etcdctl etcd-client; }
 
-# Encrypted files must open without esker.
-install_age() { debian age age && debian zstd zstd; }
+# Encrypted files must open without esker. The manual searches the audit log with jq.
+install_file_tools() { debian age age && debian zstd zstd && debian jq jq; }
 
 # tests/unit/objects reads the descriptors that the program embeds until 1.34.
 install_kube_apiserver() {
@@ -138,7 +138,7 @@ install_gate_tools() {
 # The C compiler builds the library that injects disk faults, and Prometheus runs the alerts.
 # etcd writes the files that the adoption tests start from.
 install_system_tools() {
-    install_compiler && install_etcd && install_age || return
+    install_compiler && install_etcd && install_file_tools || return
     hash prometheus promtool 2>/dev/null || ! can_install || install_prometheus
 }
 
@@ -171,7 +171,7 @@ install_compat_tools() {
 }
 
 install_deploy_tools() {
-    install_compiler && install_etcd && install_age && install_kube_apiserver &&
+    install_compiler && install_etcd && install_file_tools && install_kube_apiserver &&
         conda helm kubernetes-helm &&
         debian chromedriver chromium chromium-driver && debian systemd-analyze systemd
 }

@@ -20,9 +20,7 @@ def main() -> None:
         from esker.rehearsal.command import main as rehearse
 
         rehearse(sys.argv[2:], "esker rehearse")
-    if sys.argv[1:2] != ["recover"]:
-        # Until the member has its handler, which is after the imports.
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Until the member has its handler.
     from esker.node.__main__ import main as run_member
 
     run_member()

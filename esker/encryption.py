@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import IO, Any
@@ -176,19 +176,24 @@ def _run(
     """
     failures: list[BaseException] = []
 
-    def guarded(call: Callable[[Any], Any]) -> Callable[[Any], Any]:
-        def attempt(argument: Any) -> Any:
-            try:
-                return call(argument)
-            except BaseException as error:
-                failures.append(error)
-                raise
+    def guard(call: Callable[[Any], Any]) -> Generator[Any, Any, None]:
+        result = None
+        try:
+            while True:
+                result = call((yield result))
+        except GeneratorExit:
+            pass
+        except BaseException as error:
+            failures.append(error)
+            raise
 
-        return attempt
-
-    writer = SimpleNamespace(write=guarded(write), flush=lambda: None)
+    # pyrage must call no ordinary function: a signal's handler could raise before its `try`.
+    reading, writing = guard(read), guard(write)
+    next(reading)
+    next(writing)
+    writer = SimpleNamespace(write=writing.send, flush=type(None))
     try:
-        step(SimpleNamespace(read=guarded(read)), writer, keys)
+        step(SimpleNamespace(read=reading.send), writer, keys)
     except (pyrage.EncryptError, pyrage.DecryptError, OSError) as error:
         if not failures:
             raise _Rejected(str(error)) from error

@@ -177,7 +177,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log, or has had to drop lines."
-          solution: "The member's log has the cause. Make room on that disk; no restart is needed."
+          solution: "Check whether that disk is full or hangs. The member continues by itself once it works."
 
       - alert: EskerBackupBehind
         expr: min by (namespace, job) (esker_backup_age_seconds) > 60

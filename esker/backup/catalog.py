@@ -82,6 +82,22 @@ class Generation:
         since = (snapshot[0].last, snapshot[0].time) if snapshot else (0, 0)
         return snapshot + [file for file in self.changes if (file.last, file.time) >= since]
 
+    def includes(self, moment: Moment | None) -> bool:
+        if moment is None:
+            return True
+        if isinstance(moment, int):
+            return self.extent.first <= moment <= self.extent.last
+        return self.extent.start <= moment.timestamp() <= self.extent.end
+
+    def without_retired(self, keys: Keys, revision: int) -> Self:
+        """Leave out the change files that `keys` do not open, and that are older than the snapshot
+        from which `revision` is restored. On an idle cluster, they have that snapshot's revision.
+        """
+        known = {"", *keys.names}
+        base = max((file for file in self.snapshots if file.last <= revision), default=None)
+        retired = (f for f in self.changes if f.key not in known and base and f.last <= base.last)
+        return self.without({file.name for file in retired if base and file.time < base.time})
+
     def without(self, names: Collection[str]) -> Self:
         return replace(
             self,
@@ -360,12 +376,7 @@ def _list_changes(destination: Destination, generation: str, since: float) -> li
 
 
 def _including(generations: list[Generation], moment: Moment | None) -> list[Generation]:
-    if moment is None:
-        return generations
-    if isinstance(moment, int):
-        return [each for each in generations if each.extent.first <= moment <= each.extent.last]
-    at = moment.timestamp()
-    return [each for each in generations if each.extent.start <= at <= each.extent.end]
+    return [each for each in generations if each.includes(moment)]
 
 
 def _without_later_states(point: Point, at: float) -> Point:

@@ -297,7 +297,8 @@ def open_history(catalog: Catalog, point: Point, reporter: Reporter = SILENT) ->
     If a file is bad, other files are used where possible, with a warning. Raises BackupError.
     """
     bad: dict[str, str] = {}
-    while plan := (generation := point.generation.without(bad)).plan(point.revision):
+    usable = point.generation.without_retired(catalog.destination.keys, point.revision)
+    while plan := (generation := usable.without(bad)).plan(point.revision):
         with ExitStack() as stack:
             copy, spool = (stack.enter_context(tempfile.TemporaryFile()) for _ in range(2))
             tail = Tail(spool, plan[0].last, point.revision)
@@ -401,7 +402,8 @@ def last_confirmed(catalog: Catalog, point: Point) -> Point:
     that knowledge. It is also missing between two readings if authentication may have been disabled
     in between (`Changes.auth_since`).
     """
-    destination, generation = catalog.destination, point.generation
+    destination = catalog.destination
+    generation = point.generation.without_retired(destination.keys, point.revision)
     if _confirmation(destination, generation, point.revision):
         return point
     base = max(file.last for file in generation.snapshots if file.last <= point.revision)

@@ -122,10 +122,11 @@ def _check_encryption(catalog: Catalog) -> Iterator[Verdict]:
         yield Verdict("encryption", FAILED, str(error))
     else:
         if plain := counts.pop("", 0) * bool(catalog.destination.keys):
-            detail = f"{plain} files are not encrypted. They stay until they expire"
+            detail = f"{plain} files are not encrypted. They stay until they expire or are deleted"
             yield Verdict("encryption", WARNING, detail)
         for key, count in counts.items():
-            yield Verdict("encryption", OK, f"{count} files need the key {key}...")
+            which = "the current one" if key == catalog.destination.keys.current else "an old one"
+            yield Verdict("encryption", OK, f"{count} files need the key {key}... ({which})")
 
 
 def _check_generations(catalog: Catalog, *, may_delete: bool) -> Iterator[Verdict]:
@@ -285,7 +286,8 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
         usable.append(generation.without(damaged.keys() | locked))
     if not verdicts:
         count = sum(len(each.snapshots) + len(each.changes) for each in usable)
-        verdicts = [Verdict("files", OK, f"all {count} match their checksums, and none is missing")]
+        which = f"all {count}" if usable == catalog.generations else f"the {count} that were read"
+        verdicts = [Verdict("files", OK, f"{which} match their checksums, and none is missing")]
     return usable, verdicts
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import tempfile
 import threading
 from functools import partial
 
@@ -23,6 +24,10 @@ def _read(ctx: click.Context, _param: click.Parameter, path: str | None) -> Keys
         keys = read_keys(path)
     except EncryptionError as error:
         fail(str(error), BAD_ARGUMENTS)
+    if directory := os.environ.get("TMPDIR"):
+        # If that is full or not mounted, Python would put decrypted data in /tmp instead.
+        ctx.call_on_close(partial(setattr, tempfile, "tempdir", tempfile.tempdir))
+        tempfile.tempdir = os.path.abspath(directory)
     if threading.current_thread() is threading.main_thread():
         # Unwind, so that no decrypted copy is left behind in TMPDIR.
         for number in (signal.SIGTERM, signal.SIGHUP):
@@ -39,6 +44,8 @@ KEY_FILE = click.option(
     callback=_read,
     help=f"age key that encrypts and decrypts the files; or set {VARIABLE}",
 )
+
+PLAIN = click.option("--plain", is_flag=True, help="do not encrypt the new file, despite a key")
 
 
 def in_the_clear(path: str, keys: Keys) -> str:

@@ -5,6 +5,7 @@ member runs: `node.config`, `node.storage.adoption` and `node.identity.decide`.
 
     command     its arguments, and the report
     checks      the steps, in order
+    verdicts    those on flags and certificates
     live        what is asked of the running etcd, and the copy of its files
     peers       whether the members could reach each other under esker
     trial       adopts the copy, and runs a member on it

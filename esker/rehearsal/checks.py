@@ -9,35 +9,27 @@ from collections.abc import Generator, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from esker.client import BlockingClient, Compacted, Error, FutureRevision
+from esker.client import BlockingClient, Compacted, Error, FutureRevision, UnsupportedForLearner
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError, Directories
 from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory
 from esker.node.files.etcd_files.wal import segments_in
 from esker.node.net.auto_tls import with_auto_tls
-from esker.node.net.tls_expiry import WARNING_SECONDS, format_time
 from esker.node.runtime.failpoint import ignore
 from esker.node.runtime.logs import reason
 from esker.node.storage.adoption import V2_WARNING, Adoption, space_needed, way_back
 from esker.objects.units import human_bytes
 from esker.raft.wal.disk import OsDisk
 from esker.rehearsal import peers, trial
-from esker.rehearsal.live import CannotRehearse, Hash, LiveMember, read_hash
+from esker.rehearsal.live import CannotRehearse, Hash, LiveMember, digest_of_keys, read_hash
+from esker.rehearsal.verdicts import FAILED, NOTE, OK, Verdict, on_certificates, on_flags
 from esker.snapshots.reporter import Reporter
-
-OK, NOTE, FAILED = "ok", "note", "FAILED"
 
 ATTEMPTS = 3
 """A copy is spoiled if it catches etcd in the middle of a write, or overlaps a compaction."""
 NETWORK_BYTES_PER_SECOND = 100e6
 MEETING_SECONDS = 1.5
 """How long the members take to find each other, and to elect a leader."""
-
-
-class Verdict(NamedTuple):
-    part: str
-    result: str
-    detail: str
 
 
 class Forecast(NamedTuple):
@@ -49,9 +41,14 @@ class Forecast(NamedTuple):
 
 
 class _Trial(NamedTuple):
+    """`expected` is the hash that etcd's members must have. It is the copy's `own`, unless the
+    conversion changes that, and the keys have been compared instead.
+    """
+
     found: EtcdDirectory
     live: Hash
     own: Hash
+    expected: int
     convert_seconds: float
     start_seconds: float
 
@@ -67,7 +64,7 @@ class Rehearsal:
 
     def run(self, client: BlockingClient) -> Iterator[Verdict]:
         """Raises CannotRehearse, SnapshotError, OSError and the client's errors."""
-        yield from self._check_flags()
+        yield from on_flags(self._config)
         if not (yield from self._check_directory()):
             return
         live = LiveMember(self._config, client)
@@ -81,6 +78,9 @@ class Rehearsal:
         except BootstrapError as error:
             yield Verdict("data", FAILED, self._with_real_paths(str(error), live))
             return
+        except UnsupportedForLearner:  # etcd 3.4 gives no snapshot of one.
+            yield Verdict("data", NOTE, "not checked. This learner will get a copy from the voters")
+            return
         found, size = done.found, trial.database_bytes(self._copy)
         detail = f"a copy of etcd {live.status.version}'s files was converted, and has served"
         yield Verdict("data", OK, detail)
@@ -93,23 +93,6 @@ class Rehearsal:
             pause += size / NETWORK_BYTES_PER_SECOND + done.start_seconds + MEETING_SECONDS
         voters = [each for each in found.members if not each.isLearner]
         self.forecast = Forecast(pause, size, way_back(self._config, found, voters))
-
-    def _check_flags(self) -> Iterator[Verdict]:
-        config = self._config
-        yield Verdict("flags", OK, "esker accepts them")
-        notes = [*config.notes]
-        if not config.auto_compaction_retention:
-            notes.append(
-                "esker compacts old revisions by itself, which etcd does not with these flags. To"
-                " keep all history, add --auto-compaction-retention=0"
-            )
-        elif config.auto_compacts and config.compaction[0] != "space":
-            notes.append("esker keeps less history than the retention if the quota needs the room")
-        if not config.cors:
-            notes.append("web pages from other origins will be rejected, unless --cors lists them")
-        if config.log_format != "json":
-            notes.append("the log will be key=value pairs. For JSON, add --log-format=json")
-        yield from (Verdict("flags", NOTE, note) for note in notes)
 
     def _check_directory(self) -> Generator[Verdict, None, bool]:
         """Check the real directory before the copy takes space, perhaps from the same disk."""
@@ -141,17 +124,7 @@ class Rehearsal:
         except OSError as error:
             yield Verdict("certificates", FAILED, reason(error))
             return False
-        if expiry:
-            yield Verdict("certificates", OK, "esker accepts this member's")
-        for flag, end in expiry.items():
-            if end - time.time() < WARNING_SECONDS:
-                yield Verdict("certificates", NOTE, f"--{flag} expires at {format_time(end)}")
-        if self._config.trusted_ca_file:
-            detail = (
-                "unlike etcd, esker rejects clients whose RSA key has fewer than 2048 bits. To test"
-                " a client's certificate, give it in --cert and --key"
-            )
-            yield Verdict("certificates", NOTE, detail)
+        yield from on_certificates(self._config, expiry)
         return True
 
     def _try_until_conclusive(self, live: LiveMember) -> _Trial:
@@ -169,14 +142,15 @@ class Rehearsal:
             else:
                 if done.own.is_comparable(done.live):
                     return done
-        if refusal:
-            raise BootstrapError(refusal)
-        raise CannotRehearse("etcd has compacted during every attempt. Pause that, and try again")
+        raise CannotRehearse(
+            "a write or a compaction has spoiled every copy. Try again when etcd is less busy"
+            + (f" ({self._with_real_paths(refusal, live)})" if refusal else "")
+        )
 
     def _try(self, live: LiveMember) -> _Trial:
         shutil.rmtree(self._copy.data_dir, ignore_errors=True)
         self._require_scratch_space(live)
-        expected = live.copy(Directories.of(self._copy), self._reporter)
+        theirs = live.copy(Directories.of(self._copy), self._reporter)
         began = time.monotonic()
         found = trial.adopt(self._copy, self._reporter)
         converted = time.monotonic()
@@ -187,14 +161,19 @@ class Rehearsal:
         with trial.running(self._copy, settings, is_tls=is_tls) as client:
             started = time.monotonic()
             try:
-                own = read_hash(client, expected)
+                own = read_hash(client, theirs)
             except (Compacted, FutureRevision):
                 raise
             except Error as error:
                 raise BootstrapError(
                     f"etcd serves this client, but esker does not: {error}"
                 ) from error
-        return _Trial(found, expected, own, converted - began, started - converted)
+            expected = own.value
+            if own.value != theirs.value and trial.was_bumped(self._copy):
+                sides = live.client_of(live.voter), client
+                if len({digest_of_keys(each, own.revision) for each in sides}) == 1:
+                    expected = theirs.value
+        return _Trial(found, theirs, own, expected, converted - began, started - converted)
 
     def _require_scratch_space(self, live: LiveMember) -> None:
         """The scratch directory may share etcd's disk, which must not fill up."""
@@ -224,14 +203,21 @@ class Rehearsal:
             except Error as error:
                 yield Verdict("hash", NOTE, f"{member.name} was not compared: {error}")
             else:
-                (equal if theirs.value == own.value else different).append(member.name)
+                (equal if theirs.value == done.expected else different).append(member.name)
         found = f"the copy has {own.value} at revision {own.revision}"
-        if different or own.value != done.live.value:
+        if different or done.expected != done.live.value:
             detail = (
                 f"{found}, which differs from etcd's on {', '.join(sorted(different))}."
                 " Do not switch. If etcd's members differ from each other, replace the damaged one"
             )
             yield Verdict("hash", FAILED, detail)
+        elif own.value != done.expected:
+            names = ", ".join(sorted(equal))
+            yield Verdict(
+                "hash", OK, f"etcd's is the same on {names}, and the copy has the same keys"
+            )
+            why = "etcd was restored with --bump-revision, which leaves a row that esker drops"
+            yield Verdict("hash", NOTE, f"the hash will change, because {why}; {found}")
         else:
             yield Verdict("hash", OK, f"{found}, like etcd on {', '.join(sorted(equal))}")
 
@@ -239,4 +225,4 @@ class Rehearsal:
         problems = list(peers.obstacles(self._copy, found))
         yield from (Verdict("members", FAILED, problem) for problem in problems)
         if not problems and len(found.members) > 1:
-            yield Verdict("members", OK, "esker reaches every member at its peer URL")
+            yield Verdict("members", OK, "esker reaches all that the switch needs")

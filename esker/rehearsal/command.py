@@ -26,8 +26,9 @@ from esker.node.config.load import ConfigError
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.logs import reason
 from esker.objects.units import human_bytes, human_duration
-from esker.rehearsal.checks import FAILED, Forecast, Rehearsal, Verdict
+from esker.rehearsal.checks import Forecast, Rehearsal
 from esker.rehearsal.live import CannotRehearse
+from esker.rehearsal.verdicts import FAILED, Verdict
 from esker.snapshots.errors import SnapshotError
 
 READY, NOT_READY, UNKNOWN = 0, 1, 2
@@ -70,6 +71,9 @@ def main(flags: Sequence[str], env_file: str, **login: str) -> None:
         hint = ". Give a --user that has the root role" if needs_root else ""
         click.echo(f"esker rehearse: {reason(error)}{hint}", err=True)
         status = UNKNOWN
+    except (KeyboardInterrupt, click.Abort):
+        click.echo("esker rehearse: interrupted", err=True)
+        status = UNKNOWN
     sys.exit(status)
 
 
@@ -78,6 +82,8 @@ def _rehearse(flags: Sequence[str], env_file: str, login: dict[str, str]) -> int
         config = load_beside(flags, env_file)
     except ConfigError as error:
         return _report((Verdict("flags", FAILED, text) for text in error.errors), "This member")
+    if config.secrets:
+        raise CannotRehearse("etcd cannot use a secret. Add it after the switch")
     parent = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp is often in memory, which etcd needs.
     with (
         tempfile.TemporaryDirectory(prefix="esker-", dir=os.path.abspath(parent)) as scratch,

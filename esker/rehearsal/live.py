@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import shutil
 from contextlib import suppress
 from typing import NamedTuple
 
 from esker.analyzer.truncation import DIGEST_BYTES
-from esker.client import BlockingClient, Error, rpcs
+from esker.client import BlockingClient, Error, KeyValue, UnsupportedForLearner, rpcs
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import Directories
 from esker.node.files.etcd_files.directory import DATABASE
 from esker.node.files.etcd_files.wal import segments_in
+from esker.protocol.codec.protobuf import writer
 from esker.protocol.messages import HashKVRequest, Member, MemberListRequest
 from esker.snapshots.download import download
 from esker.snapshots.reporter import Reporter
@@ -44,6 +46,13 @@ def read_hash(client: BlockingClient, like: Hash | None = None) -> Hash:
     return Hash(found.hash, revision or found.header.revision, found.compact_revision)
 
 
+def digest_of_keys(client: BlockingClient, revision: int) -> bytes:
+    digest, encode = hashlib.sha256(), writer(KeyValue)
+    for pair in client.range("", prefix=True, revision=revision):
+        digest.update(encode(pair))
+    return digest.digest()
+
+
 class LiveMember:
     """The etcd member that `config` describes, which is at one of the client's endpoints."""
 
@@ -64,8 +73,15 @@ class LiveMember:
 
     def _list_members(self) -> list[Member]:
         """A learner does not serve this call, so the other endpoints are asked too."""
-        client = self._cluster if self.status.isLearner else self.client
-        return client.call(rpcs.MEMBER_LIST, MemberListRequest()).members
+        for client in (self.client, *map(self._cluster.at, self._cluster.endpoints)):
+            with suppress(UnsupportedForLearner):
+                return client.call(rpcs.MEMBER_LIST, MemberListRequest()).members
+        raise CannotRehearse("this member is a learner. Give its URL and a voter's in --endpoints")
+
+    @property
+    def voter(self) -> Member:
+        """This member, unless it is a learner, which serves neither hashes nor consistent reads."""
+        return next(each for each in (self.member, *self.members) if not each.isLearner)
 
     def client_of(self, member: Member) -> BlockingClient:
         """Return a client for that member alone. Raises Error if it has no URL that leads to it."""
@@ -101,8 +117,7 @@ class LiveMember:
         database = os.path.join(target.snap, DATABASE)
         download(self.client.with_options(timeout=None), database, reporter)
         os.truncate(database, os.path.getsize(database) - DIGEST_BYTES)
-        voters = [each for each in self.members if not each.isLearner]
-        found = read_hash(self.client_of(voters[0]) if self.member.isLearner else self.client)
+        found = read_hash(self.client_of(self.voter))
         _copy([path for path in segments_in(self.wal_dir) if path not in segments[:-1]], target.wal)
         return found
 

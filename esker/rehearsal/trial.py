@@ -13,7 +13,8 @@ from esker.client import BlockingClient, connect_blocking
 from esker.client.settings import Settings
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import BootstrapError
-from esker.node.files.etcd_files.directory import EtcdDirectory
+from esker.node.files.etcd_files.convert import open_etcd_file
+from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory
 from esker.node.runtime.failpoint import ignore
 from esker.node.storage.adoption import Adoption
 from esker.process.arguments import NO_PEER_URL
@@ -76,6 +77,12 @@ def running(config: NodeConfig, login: Settings, *, is_tls: bool) -> Iterator[Bl
             yield client
     finally:
         member.kill()
+
+
+def was_bumped(config: NodeConfig) -> bool:
+    """Whether the adopted database had the empty row with which a restore raises the revision."""
+    with open_etcd_file(os.path.join(config.data_dir, "member.etcd", "snap", DATABASE)) as file:
+        return not all(message for _, message in file.rows(b"key"))
 
 
 def database_bytes(config: NodeConfig) -> int:

@@ -90,7 +90,8 @@ def decrypted(path: str, keys: Keys) -> Iterator[str]:
     if not (os.path.isfile(path) and is_encrypted(path)):
         yield path
         return
-    with open(path, "rb") as source, tempfile.NamedTemporaryFile(prefix="eskerctl-") as plain:
+    prefix = f"{os.path.basename(path)[:100]}.decrypted-"  # Messages will name the copy.
+    with open(path, "rb") as source, tempfile.NamedTemporaryFile(prefix=prefix) as plain:
         keys.unpack(source, plain, path)
         yield plain.name
 

@@ -15,6 +15,7 @@ import msgspec
 from esker.node.activity.call_log import (
     Call,
     Fields,
+    Unchanged,
     administrative_fields,
     error_text,
     is_administrative,
@@ -27,6 +28,10 @@ from esker.protocol.status import MalformedMessage, MessageTooLarge
 
 KEY_BYTES_MAX: Final = 1024
 """A longer key is cut, because even a client that is denied can send a megabyte."""
+REJECTED_KEYS_MAX: Final = 16
+"""For the same reason, a call that has changed nothing lists only so many keys."""
+_BACKSLASH: Final = chr(0xD800)
+"""Stands for a backslash while a key is escaped. No key decodes to it."""
 
 _WRITES: Final = frozenset(
     (
@@ -97,17 +102,11 @@ def as_text(key: bytes) -> str:
     """
     text = key[:KEY_BYTES_MAX].decode("utf-8", "surrogateescape")
     if "\\" in text or not text.isprintable():
-        text = "".join(map(_escaped, text))
+        text = repr(text.replace("\\", _BACKSLASH))[1:-1].replace("\\'", "'")
+        for digit in "89a":  # As `\x85`, a character would look like a byte that is not UTF-8.
+            text = text.replace("\\x" + digit, "\\u00" + digit)
+        text = text.replace("\\udc", "\\x").replace("\\ud800", "\\\\")
     return text + "..." if len(key) > KEY_BYTES_MAX else text
-
-
-def _escaped(char: str) -> str:
-    if "\udc80" <= char <= "\udcff":
-        return f"\\x{ord(char) & 0xFF:02x}"
-    if char.isprintable() and char != "\\":
-        return char
-    # As `\x85`, this character would look like a byte that is not UTF-8.
-    return f"\\u{ord(char):04x}" if "\x80" <= char <= "\xff" else ascii(char)[1:-1]
 
 
 def _name(user: str) -> str:
@@ -128,35 +127,49 @@ def _describe_write(line: Fields, request: Any, result: Any) -> None:
     elif kind is m.LeaseGrantRequest or kind is m.LeaseRevokeRequest:
         if lease := getattr(result, "ID", request.ID):
             line["lease"] = f"{lease:x}"
+    elif kind is m.LockRequest or kind is m.CampaignRequest:
+        granted = getattr(getattr(result, "leader", result), "key", b"")
+        line["keys"] = [as_text(granted or b"%b/%x" % (request.name, request.lease))]
+        if request.lease:
+            line["lease"] = f"{request.lease:x}"
     elif request is not None:
-        # A claim's key is in the response that grants it, and in the requests that use it.
-        claim = getattr(result, "leader", None) or getattr(request, "leader", None)
-        key = getattr(claim or result, "key", None) or getattr(request, "key", None)
-        line["keys"] = [as_text(key or getattr(request, "name", b""))]
+        line["keys"] = [as_text(getattr(getattr(request, "leader", request), "key", b""))]
+        if isinstance(result, Unchanged):
+            line["result"] = "unchanged"
 
 
 def _describe_changes(line: Fields, request: Any, result: Any) -> None:
-    """List what was changed. If that is nothing, or unknown, list all that was asked for."""
+    """List what was changed. If that is nothing, or unknown, list what was asked for."""
     changes: list[Any] = []
     if not isinstance(result, Exception):
         if deleted := _collect(request, result, changes):
             line["deleted"] = deleted
         if not changes:
             line["result"] = "unchanged"
-    if not changes and type(request) is m.TxnRequest:
-        asked = operations(request.success + request.failure)
+    if not changes:
+        is_txn = type(request) is m.TxnRequest
+        asked: Any = operations(request.success + request.failure) if is_txn else [request]
         changes = [each for each in asked if type(each) is not m.RangeRequest]
+        may_have_changed = isinstance(result, Exception) and _outcome(result) == "unknown"
+        if len(changes) > REJECTED_KEYS_MAX and not may_have_changed:
+            line["more"] = len(changes) - REJECTED_KEYS_MAX
+            del changes[REJECTED_KEYS_MAX:]
     keys: dict[str, None] = {}
     ranges: list[list[str]] = []
-    for each in changes or [request]:
+    leases: dict[str, None] = {}
+    for each in changes:
         if type(each) is m.DeleteRangeRequest and each.range_end:
             ranges.append([as_text(each.key), as_text(each.range_end)])
         else:
-            keys[as_text(getattr(each, "key", b""))] = None
+            keys[as_text(each.key)] = None
+        if type(each) is m.PutRequest and each.lease:
+            leases[f"{each.lease:x}"] = None
     if keys:
         line["keys"] = list(keys)
     if ranges:
         line["ranges"] = ranges
+    if leases:
+        line["lease"] = ",".join(leases)
 
 
 def _collect(request: Any, response: Any, changes: list[Any]) -> int:

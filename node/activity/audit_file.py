@@ -7,6 +7,7 @@ the line `{"time": ..., "lost": COUNT}` later stands in their place.
 from __future__ import annotations
 
 import logging
+import math
 import os
 import stat
 import threading
@@ -28,7 +29,8 @@ PAUSE_SECONDS = 0.05
 """Between two writes, so that a busy member wakes the thread rarely."""
 SYNC_SECONDS = 1.0
 """Syncing more often would slow down a WAL on the same disk."""
-CLOSE_SECONDS = 5.0
+HUNG_SECONDS = 5.0
+"""A write or a sync that takes this long counts as a failure."""
 
 
 class AuditFile:
@@ -47,6 +49,7 @@ class AuditFile:
         self._batch, self._done = b"", 0
         self._is_failing = self._is_closing = False
         self._sync_at: float | None = None
+        self._busy_since = math.inf
         self._descriptor = self._open()
         self._wakeup = threading.Event()
         self._thread = threading.Thread(target=self._run, name="esker-audit", daemon=True)
@@ -70,14 +73,15 @@ class AuditFile:
         """Write and sync what is left, unless the disk fails or hangs."""
         self._is_closing = True
         self._wakeup.set()
-        self._thread.join(CLOSE_SECONDS)
+        self._thread.join(HUNG_SECONDS)
         unwritten = len(self._lines) + self._batch.count(b"\n", self._done)
         if lost := unwritten + self.lost - self._reported:
             log.error("the audit log lacks its last lines", extra={"lost": lost})
 
     def metrics(self) -> Iterator[Metric]:
+        is_failing = self._is_failing or time.monotonic() - self._busy_since > HUNG_SECONDS
         yield GaugeMetricFamily(
-            "esker_audit_log_failing", "1 while the audit log cannot be written.", self._is_failing
+            "esker_audit_log_failing", "1 while the audit log cannot be written.", is_failing
         )
         yield CounterMetricFamily(
             "esker_audit_log_lost_lines", "Lines that the audit log had to drop.", self.lost
@@ -90,7 +94,7 @@ class AuditFile:
             is_idle = self._sync_at is None and not self._is_failing
             self._wakeup.wait(None if is_idle else SYNC_SECONDS)
             self._wakeup.clear()
-            is_last = self._is_closing
+            is_last, self._busy_since = self._is_closing, time.monotonic()
             try:
                 self._follow_rotation()
                 self._write()
@@ -104,6 +108,7 @@ class AuditFile:
                 if self._is_failing:
                     log.warning("the audit log works again", extra={"lost": self.lost})
                 self._is_failing = False
+            self._busy_since = math.inf
             if is_last:
                 os.close(self._descriptor)
                 return

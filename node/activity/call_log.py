@@ -7,6 +7,7 @@ log, not even from a message that is added later.
 from __future__ import annotations
 
 import logging
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
@@ -42,6 +43,8 @@ _ARGUMENTS = frozenset(
     )
 )
 """The fields of administrative requests that may be logged."""
+_PASSWORD = re.compile("//.*@", re.DOTALL)
+"""The login in a URL."""
 
 Fields = dict[str, object]
 
@@ -68,6 +71,10 @@ class Call(Protocol):
 
 class Abandoned(Exception):
     """Stands for the result of a call whose client has disconnected or run out of time."""
+
+
+class Unchanged(m.RevisionResponse, gc=False):
+    """The response to a release of a claim that was already gone. Clients cannot tell."""
 
 
 class CallLog:
@@ -231,6 +238,7 @@ def _arguments(request: Any) -> Iterator[str]:
         elif field.name.endswith("ID"):
             yield f"{field.name}={value:x}"
         elif field.repeated:
-            yield f"{field.name}={printable(','.join(map(str, value[:10])))}"
+            items = (_PASSWORD.sub("//", str(each)[:1000]) for each in value[:10])
+            yield f"{field.name}={printable(','.join(items))}"
         else:
             yield f"{field.name}={printable(value) if isinstance(value, str | bytes) else value}"

@@ -11,6 +11,7 @@ from contextlib import aclosing, suppress
 
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import WatchOptions
+from esker.node.activity.call_log import Unchanged
 from esker.node.apply.requests import Caller
 from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
@@ -54,7 +55,7 @@ class ElectionService:
         leader = _required(request.leader)
         transaction = while_claimed(leader.key, leader.rev, deletion(leader.key))
         response = await self._claims.txn(transaction, caller)
-        return m.RevisionResponse(response.revision)
+        return (m.RevisionResponse if response.succeeded else Unchanged)(response.revision)
 
     async def leader(self, request: m.LeaderRequest, caller: Caller) -> m.LeaderResponse:
         """Return the current leader's key and value. Raises ClaimFailed if there is no leader."""

@@ -4,6 +4,7 @@ the lock until it is deleted or its lease expires.
 
 from __future__ import annotations
 
+from esker.node.activity.call_log import Unchanged
 from esker.node.apply.requests import Caller
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.claims import Claims
@@ -28,4 +29,4 @@ class LockService:
         """Delete the client's key, if it exists."""
         deletion = m.DeleteRangeRequest(request.key)
         response = await wait_for_result(lambda done: self._kv.delete_range(deletion, caller, done))
-        return m.RevisionResponse(response.revision)
+        return (m.RevisionResponse if response.deleted else Unchanged)(response.revision)

@@ -389,7 +389,7 @@ def way_back(config: NodeConfig, found: EtcdDirectory, voters: Sequence[Member])
     return [
         "To go back to etcd after the switch, with the writes made since:",
         "1. Stop the clients.",
-        "2. Run `eskerctl snapshot save back.db` once, with your endpoints and login.",
+        "2. Run `eskerctl snapshot save back.db --plain` once, with your endpoints and login.",
         "3. Stop all members.",
         "4. Copy that file to each voter, and run the command from its log there. If the members"
         f" have changed, update its --initial-cluster. {here}",

@@ -36,6 +36,17 @@ def put(rig: Rig, clients: int) -> None:
     load(rig, rig.cluster(), f"{PUT} --val-size=256 --total={total}", clients, total)
 
 
+@row("gRPC put with --audit-log, {:,} at a time", 1, 100, rival="no log")
+def audited_put(rig: Rig, clients: int) -> None:
+    cluster = rig.new_cluster(3)
+    for member in cluster if rig.side == "esker" else ():
+        member.flags["audit-log"] = str(member.directory / "audit.log")
+    cluster.start()
+    cluster.members = [cluster.wait_leader(), *cluster.followers()]
+    total = 3000 if clients == 1 else 30_000
+    load(rig, cluster, f"{PUT} --val-size=256 --total={total}", clients, total)
+
+
 @row("gRPC put of {:,} KiB", 25)
 def put_large(rig: Rig, kibibytes: int) -> None:
     total = 100_000 // kibibytes

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import subprocess
+import sys
 import urllib.request
 from pathlib import Path
 
@@ -120,11 +121,30 @@ def test_a_backup_gets_a_key_and_later_another(lone: Cluster, tmp_path: Path) ->
     only_new = flag(tmp_path / "new", new)
     early = run("backup", "verify", backup.destination, only_new, at=at)
     assert early.code == 1 and "encryption: FAILED" in early.out and "cluster: ok" in early.out
-    assert "files: FAILED" not in early.out
+    assert "files: FAILED" not in early.out and "(the current one)" in report
     with new_backup(tmp_path, lone, only_new, "--retention=1s", "--snapshot-interval=1s"):
         verify = "backup", "verify", backup.destination, only_new
         wait_until("the old files expire", lambda: run(*verify, at=at).code == 0)
     assert len(Catalog.read(backup.destination).generations) == 1
+
+
+def test_an_idle_cluster_needs_only_its_new_key(lone: Cluster, tmp_path: Path) -> None:
+    """The old key's last files have the same revision as the new key's snapshot."""
+    old, new = new_key(), new_key()
+    for keys in ((old,), (new, old)):
+        with new_backup(tmp_path, lone, flag(tmp_path / "key", *keys)) as backup:
+            wait_until("a snapshot", lambda keys=keys: backup.log().count("saved ") == len(keys))
+    assert color_at(backup, 2, flag(tmp_path / "new", new)) == b"red"
+    only_old = flag(tmp_path / "old", old)
+    assert run("backup", "restore", backup.destination, str(tmp_path / "x.db"), only_old).code == 1
+
+
+def test_nothing_is_decrypted_outside_tmpdir(lone: Cluster, tmp_path: Path) -> None:
+    key, file = flag(tmp_path / "key"), str(tmp_path / "saved.db")
+    ok("snapshot", "save", file, key, at=all_of(lone))
+    program = "env", f"TMPDIR={tmp_path}/not-mounted", sys.executable, "-m", "esker.ctl"
+    done = run("snapshot", "verify", file, key, program=program)
+    assert done.code == 6 and "TMPDIR" in done.err
 
 
 def test_a_single_snapshot(lone: Cluster, new_cluster: NewCluster, tmp_path: Path) -> None:
@@ -133,9 +153,17 @@ def test_a_single_snapshot(lone: Cluster, new_cluster: NewCluster, tmp_path: Pat
     opened = f"age -d -i key {file} | zstd -d -o plain.db"
     subprocess.run(opened, shell=True, cwd=tmp_path, check=True, capture_output=True)
     assert keys_in(tmp_path / "plain.db")[b"color"].value == b"red"
-    for command in ("snapshot status", "snapshot verify", "hashkv", "space --from"):
+    for command in (
+        "snapshot status",
+        "snapshot verify",
+        "hashkv",
+        "space --from",
+        "space explain color --from",
+    ):
         assert "is encrypted" in run(*command.split(), str(file)).err
         ok(*command.split(), str(file), key, at="")
+    ok("snapshot", "save", str(tmp_path / "for-etcd.db"), key, "--plain", at=all_of(lone))
+    assert not is_encrypted(str(tmp_path / "for-etcd.db"))
     restore_into(copy := new_cluster(1), file, "", key)
     assert served(copy.start()[0].client)[b"color"].value == b"red"
 

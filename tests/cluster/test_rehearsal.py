@@ -16,13 +16,20 @@ import pytest
 
 from esker.node.storage import adoption
 from esker.process.launcher import COMMAND
-from tests.cluster.backups import ModelWriter
+from tests.cluster.backups import ModelWriter, restore_into
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, environment, ok
-from tests.cluster.etcd_programs import ANY_ETCD, Programs, needs_etcd, started
+from tests.cluster.etcd_programs import (
+    ANY_ETCD,
+    REFERENCE,
+    Programs,
+    needs_etcd,
+    needs_reference,
+    started,
+)
 from tests.cluster.harness import Cluster, Member, free_port, wait_until
-from tests.cluster.operating import says
+from tests.cluster.operating import newcomer, save, says, use_settings
 from tests.cluster.secure import secure_cluster
 from tests.cluster.test_adoption import (
     also_in_the_gate,
@@ -45,6 +52,8 @@ def start_rehearsal(member: Member, *options: str, prefix=()) -> subprocess.Pope
     return subprocess.Popen(
         [*prefix, *REHEARSE, *member.options(), *options],
         env=environment(TMPDIR=str(scratch)),
+        stdin=subprocess.DEVNULL,
+        start_new_session=True,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -235,6 +244,45 @@ def test_it_predicts_what_the_flags_do(new_cluster: NewCluster) -> None:
     assert "has no files of etcd" in rehearse(member, 2)
 
 
+def test_it_predicts_a_start_that_fails(new_cluster: NewCluster) -> None:
+    (member,) = serving(new_cluster)
+    for flag in ("--audit-log", "--log-outputs"):
+        assert f"FAILED: {flag}" in rehearse(member, 1, f"{flag}={member.directory}/no/log")
+    twice = f"--listen-client-urls={member.client_url},http://localhost:{member.port}"
+    assert "the same address" in rehearse(member, 1, "--socket-reuse-port", twice)
+    rehearse(member, 2, "--user=root")  # Nobody types a password.
+
+
+@needs_reference
+def test_a_restore_with_a_bump_changes_only_the_hash(new_cluster: NewCluster) -> None:
+    """etcd hashes the empty row that holds the bumped revision, and esker drops it."""
+    original = started(new_cluster(1), REFERENCE)
+    original[0].client.put(b"color", b"red")
+    bump = "--bump-revision=1000", "--mark-compacted"
+    restore_into(cluster := new_cluster(2), save(original[0]), REFERENCE.etcdutl, *bump)
+    member, _ = started(cluster, REFERENCE)
+    member.client.put(b"later", b"x")
+    found = re.search(r"the copy has (\d+) at revision 1003", output := rehearse(member, 0))
+    assert found and "the hash will change" in output
+    switch(cluster)
+    assert has_color(cluster) and hash_of(member) == int(found[1])
+
+
+@on_each_etcd
+def test_a_learner(new_cluster: NewCluster, etcd: Programs) -> None:
+    (voter,) = cluster = started(new_cluster(1, strict_reconfig_check="false"), etcd)
+    learner = newcomer(cluster, "learner", voter.directory.parent)
+    add = "member", "add", "learner", "--learner", f"--peer-urls={learner.peer_url}"
+    use_settings(learner, ok(*add, at=voter.client_url))
+    rehearse(voter, 0)
+    learner.command = voter.command
+    cluster.members.append(learner)
+    learner.start()
+    says(learner, "ready to serve client requests")
+    assert "a voter's" in rehearse(learner, 2)
+    rehearse(learner, 0, f"--endpoints={all_of(cluster)}")
+
+
 def test_a_member_whose_data_differs(new_cluster: NewCluster) -> None:
     first, second, _ = cluster = serving(new_cluster, 3)
     first.client.put(b"account", b"BALANCE=1000")
@@ -246,10 +294,12 @@ def test_a_member_whose_data_differs(new_cluster: NewCluster) -> None:
     assert "differs from etcd's on n2." in rehearse(first, 1)
 
 
-def test_sigterm_leaves_no_copy(new_cluster: NewCluster) -> None:
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_an_interruption_leaves_no_copy(new_cluster: NewCluster, number: int) -> None:
     (member,) = serving(new_cluster)
     with start_rehearsal(member) as process:
         wait_until("it has a copy", lambda: any(member.directory.glob("scratch/*/copy")))
-        process.send_signal(signal.SIGTERM)
-        process.communicate()
+        process.send_signal(number)
+        output = process.communicate()[0]
     assert not os.listdir(member.directory / "scratch")
+    assert process.returncode == 2 or "is ready" in output

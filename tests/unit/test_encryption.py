@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 from io import BytesIO
 from pathlib import Path
 
@@ -70,6 +71,22 @@ def test_an_interrupt_passes_through(tmp_path: Path) -> None:
 
     with pytest.raises(KeyboardInterrupt):
         key_file(tmp_path / "key").pack(chunks(), BytesIO())
+
+
+def test_a_signal_is_never_taken_for_damage(tmp_path: Path) -> None:
+    """Its handler runs in whichever Python code pyrage calls next."""
+    keys = key_file(tmp_path / "key")
+    data = packed(keys, plain := os.urandom(2 << 20))
+    previous = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+    try:
+        for work in (lambda: packed(keys, plain), lambda: unpacked(keys, data)) * 15:
+            with pytest.raises(KeyboardInterrupt):
+                signal.setitimer(signal.ITIMER_VIRTUAL, 0.003)
+                for _ in range(1000):
+                    work()
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, previous)
 
 
 def test_a_key_file_as_people_save_it(tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ from esker.backup.shipper import Shipper
 from esker.backup.status import Status
 from esker.client.settings import Settings
 from esker.ctl.executable import ESKERCTL
-from esker.ctl.key_file import KEY_FILE
+from esker.ctl.key_file import KEY_FILE, PLAIN
 from esker.ctl.listening import host_and_port, serve_metrics
 from esker.ctl.options import (
     BAD_ARGUMENTS,
@@ -129,6 +129,8 @@ def run(
     if listen_metrics:
         serve_metrics(listen_metrics, status)
     if listen_restore:
+        if keys and not os.path.isfile(keys.path):
+            fail("--listen-restore reads --key-file again, so that cannot be a pipe", BAD_ARGUMENTS)
         _serve_snapshots(listen_restore, destination, client.settings)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     logging.getLogger("esker").setLevel(logging.INFO)
@@ -234,7 +236,7 @@ def verify(url: str, generation: str, keys: Keys) -> None:
     " [beyond any that the cluster can have reached]",
 )
 @KEY_FILE
-@click.option("--plain", is_flag=True, help="with --key-file, do not encrypt the new file")
+@PLAIN
 def restore(
     *,
     url: str,
@@ -382,7 +384,7 @@ def _locate(catalog: Catalog, to: Moment | None, *, old_auth: bool) -> Point:
     try:
         point = catalog.locate(to)
     except SeveralEpochs as error:
-        _show_candidates(catalog, error.candidates)
+        _show_candidates(catalog, error.candidates, to)
         fail("choose one with --generation. Nothing was written")
     confirmed = point if old_auth else last_confirmed(catalog, point)
     if confirmed.revision < point.revision:
@@ -393,14 +395,15 @@ def _locate(catalog: Catalog, to: Moment | None, *, old_auth: bool) -> Point:
     return confirmed
 
 
-def _show_candidates(catalog: Catalog, candidates: Sequence[Point]) -> None:
+def _show_candidates(catalog: Catalog, candidates: Sequence[Point], to: Moment | None) -> None:
     click.echo(
         "The cluster has gone backwards or was replaced, so there are"
         f" {len(candidates)} generations to choose from. From the oldest to the newest:",
         err=True,
     )
     for point, text in zip(candidates, _describe(catalog, candidates), strict=True):
-        click.echo(f"\n  {text}", err=True)
+        outside = "" if point.generation.includes(to) else ". It does NOT include the point in --to"
+        click.echo(f"\n  {text}{outside}", err=True)
         if point.generation.plan(point.revision):
             click.echo(f"    {_command_for(point)}", err=True)
     click.echo(err=True)
@@ -445,6 +448,8 @@ def _describe_keys(point: Point, keys: LiveKeys, others: Sequence[LiveKeys]) -> 
         shown = only_here() if own else (key for key, _ in keys)
         step = max(1, (own or total) // SAMPLES)
         text += f", such as {', '.join(map(quoted, islice(shown, 0, step * SAMPLES, step)))}"
+    if total and others and not own:
+        text += "; the others have all these keys too"
     return text
 
 
@@ -478,10 +483,10 @@ def _next_steps(file: list[str], result: Restored, restored: int) -> Iterator[st
         if result.revision == restored:
             words += ["--bump-revision", "0"]
         yield "  " + shlex.join(words)
-    yield "For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
+    yield "  Then stop all members, and start each with its new --data-dir."
+    yield "  For etcd, use etcdutl (in 3.4, etcdctl), and add a new --initial-cluster-token."
     if file[1:]:
-        yield "etcd cannot read an encrypted file, so run this command again with --plain for it."
-    yield "When you switch over, stop all members, and start each with its new --data-dir."
+        yield "  etcd cannot read an encrypted file, so first run this again with --plain."
     yield "Once `backup run` has continued, `backup verify` says how to delete the old generation."
 
 

@@ -9,12 +9,12 @@ from typing import Any
 import click
 
 from esker.analyzer.truncation import has_digest
-from esker.ctl.key_file import KEY_FILE, in_the_clear
+from esker.ctl.key_file import KEY_FILE, PLAIN, in_the_clear
 from esker.ctl.options import BAD_ARGUMENTS, IO_ERROR, fail, new_client, takes
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
-from esker.encryption import Keys
+from esker.encryption import NO_KEYS, Keys
 from esker.mvcc.errors import MvccError, NewerFormat
 from esker.node.files.bootstrap import LEFT_BY_RESTORES, Directories
 from esker.node.files.etcd_files.convert import (
@@ -53,13 +53,14 @@ def snapshot() -> None:
 @snapshot.command("save")
 @takes("path", error="snapshot save expects one argument")
 @KEY_FILE
-def save(path: str, keys: Keys) -> None:
+@PLAIN
+def save(path: str, keys: Keys, plain: bool) -> None:
     """Save a member's data to a file: snapshot save <filename>.
 
     With several endpoints, the first healthy follower is used, or else the leader. With --key-file,
     the file is compressed and encrypted.
     """
-    client = new_client(no_deadline=True)
+    client, keys = new_client(no_deadline=True), NO_KEYS if plain else keys
     endpoint = choose_endpoint(client, TERMINAL)
     try:
         with atomic_write(path) as part:
@@ -67,6 +68,8 @@ def save(path: str, keys: Keys) -> None:
     except OSError as error:
         fail(f"could not write {path}.part ({error.strerror})", IO_ERROR)
     click.echo(f"Snapshot saved at {path}")
+    if keys:
+        click.echo(f"It is encrypted with the key {keys.current}...", err=True)
 
 
 @snapshot.command("status")
@@ -221,6 +224,8 @@ def convert(path: str, target: str, keys: Keys) -> None:
     source = in_the_clear(path, keys)
     require_complete(source)
     check_digest(source, required=False)
+    if is_etcd_file(source) and source != path:
+        fail(f"{path} only needs decrypting: `age -d -i KEY_FILE | zstd -d` does that")
     if is_etcd_file(source):
         fail(f"{path} is already in etcd's format, which both esker and etcd restore as it is")
     try:

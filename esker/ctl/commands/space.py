@@ -133,9 +133,11 @@ def _earlier(start: str | Moment, backup: str | None, keys: Keys, present: Prese
 @click.argument("name", metavar="KEY")  # An argument called "key" would displace the flag --key.
 @_FROM
 @click.option("--show-secrets", is_flag=True, help="show all contents, including secrets")
-def explain_key(name: str, path: str, *, show_secrets: bool) -> None:
+@KEY_FILE
+def explain_key(name: str, path: str, keys: Keys, *, show_secrets: bool) -> None:
     """Show who changes a key and how, and its newest value."""
     write_format()
+    path = in_the_clear(path, keys)
     source = (
         nullcontext(path) if path else temporary_snapshot(new_client(no_deadline=True), TERMINAL)
     )

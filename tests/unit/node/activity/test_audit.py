@@ -101,6 +101,28 @@ async def test_locks_and_elections_name_their_keys(member: LoneMember, lines: Li
     await member.ask("/election/proclaim", {"leader": leader, "value": VALUE})
     await member.ask("/election/resign", {"leader": leader})
     assert lines.take("result", "keys") == [("ok", ["lock/a"])] * 2 + [("ok", ["e/a"])] * 3
+    await member.ask("/lock/unlock", {"key": b64(b"lock/a")})
+    await member.ask("/election/resign", {"leader": leader})
+    await member.ask("/lock/lock", {"name": b64(b"lock"), "lease": 11})
+    assert lines.take("result", "keys", "lease") == [
+        ("unchanged", ["lock/a"], None),
+        ("unchanged", ["e/a"], None),
+        ("failed", ["lock/b"], "b"),
+    ]
+
+
+async def test_odd_requests(member: LoneMember, lines: Lines) -> None:
+    await member.ask("/lease/grant", {"ID": 10, "TTL": 60})
+    lines.clear()
+    await member.ask("/kv/txn", {"success": [{"request_put": put(b"a", lease=10)}]})
+    await member.ask("/kv/txn", {"success": [{"request_txn": {}}]})
+    many = [{"request_put": put(b"%d" % number + b"\xff" * 1000)} for number in range(1000)]
+    await member.ask("/kv/txn", {"success": many})
+    leased, empty, (keys, _, more) = lines.take("keys", "lease", "more")
+    assert (leased, empty, len(keys) + more) == ((["a"], "a", None), (None, None, None), 1000)
+    assert len(keys) == audit.REJECTED_KEYS_MAX
+    await member.ask("/cluster/member/update", {"ID": 1, "peerURLs": [f"http://u:{SECRET}@h:1"]})
+    assert lines.take("request") == [("ID=1 peerURLs=http://h:1",)]
 
 
 async def test_users_logins_and_denials(member: LoneMember, lines: Lines) -> None:
@@ -206,6 +228,17 @@ def test_a_full_disk_keeps_some_lines_and_counts_the_rest(path: Path, disk: Disk
         file.add(b"fifth\n")
     first, second, gap, fifth = path.read_text().splitlines()
     assert (first, second, json.loads(gap)["lost"], fifth) == ("first", "second", 2, "fifth")
+
+
+def test_a_hung_disk_counts_as_failing(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_file, "HUNG_SECONDS", 0.01, raising=False)
+    os.mkfifo(path)
+    with closing(AuditFile(str(path))) as file, path.open("rb") as pipe:
+        file.add(line := bytes(1 << 20) + b"\n")
+        try:
+            wait_until("it is reported", lambda: is_failing(file), 5)
+        finally:
+            assert pipe.readline() == line
 
 
 def test_a_rotation_on_a_full_disk_repeats_the_cut_line(path: Path, disk: Disk) -> None:
