@@ -20,7 +20,8 @@ def main() -> None:
         from esker.rehearsal.command import main as rehearse
 
         rehearse(sys.argv[2:], "esker rehearse")
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Until the member has its handler.
+    if sys.argv[1:2] != ["recover"]:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # Until the member has its handler.
     from esker.node.__main__ import main as run_member
 
     run_member()

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 
-if __name__ == "__main__":  # The imports take a while, and the handler comes after them.
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+if __name__ == "__main__" and sys.argv[1:2] != ["recover"]:
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # The member's handler comes after the imports.
 
 import msgspec
 import uvloop
@@ -68,7 +68,6 @@ def main() -> None:
     if arguments[:1] == ["recover"]:
         from esker.node.member.recover_command import main as recover
 
-        signal.signal(signal.SIGHUP, signal.SIG_DFL)
         sys.exit(recover(arguments[1:]))
     if arguments[:1] == ["help"] or not {"--help", "-help", "-h"}.isdisjoint(arguments):
         from esker.node.config.usage import usage

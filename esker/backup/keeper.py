@@ -78,7 +78,7 @@ class Keeper:
         self._interval, self._retention = interval, retention
         self._base: File | None = None
         self._not_before, self._pause = 0.0, 1.0
-        self._next_reminder = 0.0
+        self._started, self._next_reminder = time.time(), 0.0
         self._failed_comparisons = 0
 
     def run(self) -> NoReturn:
@@ -138,7 +138,7 @@ class Keeper:
         # A snapshot from the future, after a change of the clock, must not postpone the next one.
         past = [file for file in generation.snapshots if file.time <= time.time()]
         self._status.snapshot = max(past, default=None)
-        newest = max((f for f in past if f.key == self._destination.keys.current), default=None)
+        newest = self._newest_with_own_key(past)
         left = newest.time + self._interval - time.time() if newest else 0
         wanted = Auth(enabled=True) if source.auth == UNKNOWN_AUTH else source.auth
         if newest and left > 0 and newest.auth.covers(wanted):
@@ -159,6 +159,15 @@ class Keeper:
             return self._postpone()
         self._pause = 1.0
         return self._interval
+
+    def _newest_with_own_key(self, snapshots: list[File]) -> File | None:
+        """None if another key had been used last when this process started. Later snapshots with
+        another key do not count, or two processes would keep answering each other's.
+        """
+        key = self._destination.keys.current
+        counted = (file for file in snapshots if file.key == key or file.time < self._started)
+        newest = max(counted, default=None)
+        return newest if newest and newest.key == key else None
 
     def _postpone(self) -> float:
         pause, self._pause = self._pause, min(2 * self._pause, PAUSE_SECONDS_MAX)

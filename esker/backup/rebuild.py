@@ -18,7 +18,7 @@ import msgspec
 
 from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, BadBackupFile, StaleAuth
+from esker.backup.errors import BackupError, BadBackupFile, MissingKey, StaleAuth
 from esker.backup.files import (
     UNKNOWN_AUTH,
     Auth,
@@ -308,6 +308,11 @@ def open_history(catalog: Catalog, point: Point, reporter: Reporter = SILENT) ->
             except BadBackupFile as error:
                 bad[error.name] = str(error)
                 continue
+            except MissingKey as error:
+                if not bad:
+                    raise
+                bad[plan[0].name] = str(error)  # The cause is the damage, not the key.
+                break
             for problem in bad.values():
                 reporter.note(f"Warning: {problem}; using other files instead.")
             try:

@@ -79,7 +79,7 @@ class Rehearsal:
             yield Verdict("data", FAILED, self._with_real_paths(str(error), live))
             return
         except UnsupportedForLearner:  # etcd 3.4 gives no snapshot of one.
-            yield Verdict("data", NOTE, "not checked. This learner will get a copy from the voters")
+            yield Verdict("data", NOTE, "a learner's is not checked. Rehearse on the voters too")
             return
         found, size = done.found, trial.database_bytes(self._copy)
         detail = f"a copy of etcd {live.status.version}'s files was converted, and has served"

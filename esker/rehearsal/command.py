@@ -61,7 +61,8 @@ def main(flags: Sequence[str], env_file: str, **login: str) -> None:
     """
     logging.disable()  # The adoption's log is about the copy.
     for number in (signal.SIGTERM, signal.SIGHUP):  # Unwind, so that the copy is deleted.
-        signal.signal(number, lambda *_: sys.exit(UNKNOWN))
+        if signal.getsignal(number) is signal.SIG_DFL:
+            signal.signal(number, lambda *_: sys.exit(UNKNOWN))
     try:
         status = _rehearse(flags, env_file, login)
     except (CannotRehearse, SnapshotError, Error, OSError, UnicodeError) as error:

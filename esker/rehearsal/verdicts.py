@@ -44,10 +44,11 @@ def _unwritable_logs(config: NodeConfig) -> Iterator[str]:
 def _shared_addresses(config: NodeConfig) -> Iterator[str]:
     """etcd can listen on an address twice with --socket-reuse-port, which esker ignores."""
     same = {"localhost", "127.0.0.1"}
-    for one, other in combinations(map(urlsplit, config.client_urls), 2):
+    urls = config.client_urls + config.listen_peer_urls + config.listen_metrics_urls
+    for one, other in combinations((urlsplit(url) for url in urls if url.startswith("http")), 2):
         hosts = {one.hostname, other.hostname}
         overlap = hosts == same or (len(hosts) == 2 and "0.0.0.0" in hosts)
-        if overlap and one.scheme.startswith("http") and one.port == other.port:
+        if overlap and one.port == other.port:
             yield f"{one.geturl()} and {other.geturl()} listen on the same address. Remove one"
 
 

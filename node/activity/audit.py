@@ -84,7 +84,7 @@ class Audit:
             name = getattr(request, "name", "")
             line["user"] = _name(name) if self._is_user(name) else ""
         elif is_administrative(request):
-            line.update(administrative_fields(request, result))
+            line.update({k: v for k, v in administrative_fields(request, result).items() if v})
         else:
             return
         if isinstance(result, Exception):

@@ -101,7 +101,7 @@ class Repairs(Feature):
             self._postpone(member, repr(error))
             return False
         fields = {"peer": member.peerURLs[0], "old": f"{number:x}", "new": f"{new_id:x}"}
-        log.warning("replaced a member whose data is damaged", extra=fields)
+        log.warning("replaced a member that needs a fresh copy", extra=fields)
         return True
 
     def _count_streaks(self) -> None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 from tests.cluster.backups import ModelWriter
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import ok
 from tests.cluster.harness import wait_until
-from tests.cluster.operating import says
+from tests.cluster.operating import recover_command, save, says
 
 
 def test_every_write_is_logged_once_across_rotations(
@@ -45,6 +47,16 @@ def test_sighup_does_not_stop_a_waiting_member(new_cluster: NewCluster) -> None:
     first.send_signal(signal.SIGHUP)
     says(first, "reopened the logs")
     assert first.running
+
+
+def test_nohup_protects_a_recovery(new_cluster: NewCluster) -> None:
+    (member,) = new_cluster(1).start()
+    _, *arguments = recover_command(member, f"--snapshot={save(member)}")
+    command = ["nohup", sys.executable, *arguments]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert b"Restore" in process.stdout.readline()
+        process.send_signal(signal.SIGHUP)
+        assert b"Recovered" in process.communicate(b"yes\n")[0]
 
 
 def test_a_full_log_disk_does_not_stop_the_member(new_cluster: NewCluster) -> None:

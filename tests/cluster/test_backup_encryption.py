@@ -139,6 +139,19 @@ def test_an_idle_cluster_needs_only_its_new_key(lone: Cluster, tmp_path: Path) -
     assert run("backup", "restore", backup.destination, str(tmp_path / "x.db"), only_old).code == 1
 
 
+def test_going_back_to_a_key_and_losing_its_only_snapshot(lone: Cluster, tmp_path: Path) -> None:
+    old, new = new_key(), new_key()
+    for keys in ((old,), (new, old), (old, new)):
+        backup = back_up(tmp_path, lone, b"green", flag(tmp_path / "key", *keys))
+    *earlier, _, newest = sorted(Path(backup.destination).glob("*/snapshots/*"))
+    for file in earlier:
+        file.unlink()
+    os.truncate(newest, 100)
+    with new_backup(tmp_path, lone, key := flag(tmp_path / "old", old), "--snapshot-interval=1s"):
+        restore = "backup", "restore", backup.destination, str(tmp_path / "again.db"), key
+        wait_until("it can be restored", lambda: run(*restore).code == 0)
+
+
 def test_nothing_is_decrypted_outside_tmpdir(lone: Cluster, tmp_path: Path) -> None:
     key, file = flag(tmp_path / "key"), str(tmp_path / "saved.db")
     ok("snapshot", "save", file, key, at=all_of(lone))

@@ -250,6 +250,9 @@ def test_it_predicts_a_start_that_fails(new_cluster: NewCluster) -> None:
         assert f"FAILED: {flag}" in rehearse(member, 1, f"{flag}={member.directory}/no/log")
     twice = f"--listen-client-urls={member.client_url},http://localhost:{member.port}"
     assert "the same address" in rehearse(member, 1, "--socket-reuse-port", twice)
+    peers = f"--listen-peer-urls={member.peer_url},http://localhost:{member.peer_port}"
+    assert "the same address" in rehearse(member, 1, peers)
+    rehearse(member, 0, twice.replace("http://localhost", "unix://localhost"))
     rehearse(member, 2, "--user=root")  # Nobody types a password.
 
 

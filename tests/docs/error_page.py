@@ -133,7 +133,7 @@ ADVICE: dict[type[BaseException], str] = {
         "If the details name a prefix, only [that is full](space.md#quotas-for-prefixes)."
     ),
     apply.Corrupt: (
-        "`eskerctl alarm list` names the member. [Replace it](restore.md#replace-a-member)."
+        "`eskerctl alarm list` names the member. [Replace it](members.md#replace-a-members-data)."
     ),
     apply.InvalidAuthToken: "The token has expired. Log in again.",
 }

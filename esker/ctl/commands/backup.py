@@ -182,6 +182,8 @@ def list_spans(url: str, keys: Keys) -> None:
                 click.echo(f"Warning: {catalog.describe_gap(generation, span.last)}", err=True)
     if len(catalog.epochs) > 1:
         advice = "If the cluster has the right data, `backup verify` says how to delete the rest."
+        if not keys and any(file.key for each in catalog.generations for file in each.snapshots):
+            advice += " Both commands need --key-file."
         click.echo(f"Warning: {describe_epochs(catalog.destination)}. {advice}", err=True)
     if not found:
         fail(f"{url} has changes, but no snapshot to apply them to")
@@ -277,8 +279,8 @@ def restore(
     lines = [f"Restored {point} to {path}{', which is encrypted' if keys else ''}."]
     if bump_revision:
         lines.append(
-            f"The revision was bumped to {result.revision} and marked compacted, which makes"
-            " watchers reload."
+            f"In the file, the revision was bumped to {result.revision} and marked compacted, which"
+            " makes watchers reload."
         )
     lines.append(
         f"Users and roles are those of the snapshot from {show_time(result.snapshot_time)}, with"
@@ -473,8 +475,9 @@ def _next_steps(file: list[str], result: Restored, restored: int) -> Iterator[st
     if not (members := result.members):
         return
     recover = shlex.join(["esker", "recover", "--snapshot", *file])
-    yield f"If the members run esker, run `{recover}` with the flags of one."
-    yield "Otherwise, create a new data directory for each member:"
+    yield f"If the members run esker, run `{recover}` with one member's settings."
+    yield "Otherwise, create a new data directory for each member."
+    yield "  These are the members of that snapshot. If any are missing, add them to every command:"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())
     for each in members:
         words = ["eskerctl", "snapshot", "restore", *file, "--name", each.name]
