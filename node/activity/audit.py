@@ -30,8 +30,6 @@ KEY_BYTES_MAX: Final = 1024
 """A longer key is cut, because even a client that is denied can send a megabyte."""
 REJECTED_KEYS_MAX: Final = 16
 """For the same reason, a call that has changed nothing lists only so many keys."""
-_BACKSLASH: Final = chr(0xD800)
-"""Stands for a backslash while a key is escaped. No key decodes to it."""
 
 _WRITES: Final = frozenset(
     (
@@ -95,17 +93,16 @@ class Audit:
 
 
 def as_text(key: bytes) -> str:
-    r"""Return a key as text that is safe to print. The escapes are those of a Python literal.
+    r"""Return a key as text that is safe to print. Unless it is that already, and has no backslash,
+    it is escaped as in a Python bytes literal.
 
-    >>> print(as_text(b"caf\xc3\xa9 \xff \\ \n"))
+    >>> print(as_text(b"caf\xc3\xa9"), as_text(b"\xff \\ \n"))
     café \xff \\ \n
     """
-    text = key[:KEY_BYTES_MAX].decode("utf-8", "surrogateescape")
+    head = key[:KEY_BYTES_MAX]
+    text = head.decode("utf-8", "surrogateescape")
     if "\\" in text or not text.isprintable():
-        text = repr(text.replace("\\", _BACKSLASH))[1:-1].replace("\\'", "'")
-        for digit in "89a":  # As `\x85`, a character would look like a byte that is not UTF-8.
-            text = text.replace("\\x" + digit, "\\u00" + digit)
-        text = text.replace("\\udc", "\\x").replace("\\ud800", "\\\\")
+        text = repr(head)[2:-1]
     return text + "..." if len(key) > KEY_BYTES_MAX else text
 
 

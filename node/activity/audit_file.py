@@ -25,7 +25,7 @@ from esker.node.runtime.logs import reason
 log = logging.getLogger("esker.audit")
 
 WAITING_BYTES_MAX = 16 << 20
-PAUSE_SECONDS = 0.05
+PAUSE_SECONDS = 0.1
 """Between two writes, so that a busy member wakes the thread rarely."""
 SYNC_SECONDS = 1.0
 """Syncing more often would slow down a WAL on the same disk."""
@@ -62,7 +62,7 @@ class AuditFile:
             return
         self._added += len(line)
         self._lines.append(line)
-        if not self._wakeup.is_set():
+        if len(self._lines) == 1:
             self._wakeup.set()
 
     def reopen(self) -> None:
@@ -91,8 +91,9 @@ class AuditFile:
 
     def _run(self) -> None:
         while True:
-            is_idle = self._sync_at is None and not self._is_failing
-            self._wakeup.wait(None if is_idle else SYNC_SECONDS)
+            if self._is_failing or not self._lines:
+                is_idle = self._sync_at is None and not self._is_failing
+                self._wakeup.wait(None if is_idle else SYNC_SECONDS)
             self._wakeup.clear()
             is_last, self._busy_since = self._is_closing, time.monotonic()
             try:
