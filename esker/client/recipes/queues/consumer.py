@@ -117,9 +117,13 @@ class Consumer:
         """Wait until a job that has lost a worker may start. Only then does another loss count."""
         await self._solitude.start(held, is_nested=is_nested)
         held.run.has_stops = True
-        with suppress(Error):
-            marking = op.put(start_key(self._layout, held.run.name), b"")
+        marking = op.put(start_key(self._layout, held.run.name), b"")
+        try:
             await self._patient.fenced_by(held.claim).txn(then=[marking], idempotent=True)
+        except JobLost as error:  # The consumer may hear of that only after the job has started.
+            held.interrupt(error)
+        except Error:
+            pass  # A full database must not keep its queues from draining.
 
     def end(
         self, held: Held, outcome: Outcome, fences: Sequence[Claim] = ()
