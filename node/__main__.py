@@ -149,8 +149,6 @@ async def _serve(
     shutdown = Shutdown()
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, _reopen_logs, audit)
     _on_stop_signal(_exit_during_startup)
-    # A start that takes longer than this mostly waits, for peers or the disk.
-    asyncio.get_running_loop().call_later(0.1, import_http1)
     seams = Seams(hit=hit, port=partial(new_client_port, audit_file=audit))
     if announcer:
         seams = seams._replace(waiting_port=announcer.open_waiting_port)
@@ -165,7 +163,9 @@ async def _serve(
         if announcer:
             announcer.serving()
 
-    await run_member(
+    # A start that takes longer than this mostly waits, for peers or the disk.
+    early_import = asyncio.get_running_loop().call_later(0.1, import_http1)
+    life = run_member(
         config,
         seams,
         shutdown,
@@ -175,6 +175,10 @@ async def _serve(
         waiting_for=announcer.waiting if announcer else lambda _: None,
         memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
     )
+    try:
+        await life
+    finally:
+        early_import.cancel()  # The loop's threads are about to be shut down.
 
 
 def _reopen_logs(audit: AuditFile | None) -> None:

@@ -171,7 +171,7 @@ def _check_one_epoch(backup: str) -> None:
     if len(set(map(epoch_of, names))) > 1 and len(Catalog.read(backup).epochs) > 1:
         raise UndoError(
             "the cluster has gone backwards or was replaced, so the point is ambiguous: see"
-            " `eskerctl backup list`, and choose with --generation"
+            " `eskerctl backup list`, and choose one with --generation"
         )
 
 

@@ -13,9 +13,12 @@ can tell them from damage.
 
 from __future__ import annotations
 
+import errno
+import os
+import shutil
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -65,7 +68,13 @@ def failure_of(error: Exception, path: str) -> MvccError:
         return error if error.path else CorruptionError(error.reason, path)
     if isinstance(error, _DAMAGE):
         return CorruptionError(str(error), path)
-    return error if isinstance(error, MvccError) else BackendFailed(path, error)
+    if isinstance(error, MvccError):
+        return error
+    if str(error).endswith(os.strerror(errno.EIO)):  # That is also what a short write becomes.
+        with suppress(OSError):
+            if shutil.disk_usage(os.path.dirname(path)).free < 1 << 20:
+                return BackendFailed(path, os.strerror(errno.ENOSPC))
+    return BackendFailed(path, error)
 
 
 def seal(rows: Iterable[tuple[bytes, bytes | None]]) -> list[Row]:

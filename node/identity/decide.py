@@ -244,8 +244,9 @@ def _is_brought_here(flags: Flags, own: State) -> bool:
 
 def _is_unusable(flags: Flags, own: State, home: Cluster | None) -> bool:
     """Whether intact files are a peer's, or a lone voter's copy from before its cluster grew."""
-    lists = [own, home.state] if home else [own]
-    if _is_brought_here(flags, own) and any(each.member_at(flags.urls) for each in lists):
+    # After a crash, the files may not know yet that their own member has been moved here.
+    seats = (each.member_at(flags.urls) for each in ([own, home.state] if home else [own]))
+    if _is_brought_here(flags, own) and any(seat and own.member != seat.ID for seat in seats):
         return True
     if not (home and own.is_lone_voter and own.origin) or _are_copies(own, home.state):
         return False

@@ -85,7 +85,12 @@ def check_e7bb3e32(member: Member, *, is_restored: bool = False) -> None:
     quota = client.call("maintenance/quota", {})
     replicated = int(quota["quota"]) if quota.get("replicated") else None
     assert replicated == (None if is_restored else expected["quota"])
-    assert client.call("maintenance/quota/prefix", {})["prefixes"] == [expected["prefix quota"]]
+    wait_until(
+        "the prefix has been counted",
+        lambda: (
+            client.call("maintenance/quota/prefix", {})["prefixes"] == [expected["prefix quota"]]
+        ),
+    )
 
 
 @SOURCES

@@ -127,7 +127,8 @@ def test_a_member_exits_when_its_data_is_deleted(new_cluster: NewCluster, patter
 
 def test_a_wiped_lone_member_founds_no_empty_cluster(new_cluster: NewCluster) -> None:
     member = new_cluster(1).start()[0]
-    shutil.rmtree(member.data_dir)
+    with member.paused():  # Otherwise it may add a file meanwhile.
+        shutil.rmtree(member.data_dir)
     says(member, "To start a new, EMPTY cluster")
 
 

@@ -82,6 +82,8 @@ def test_the_hash_at_a_compacted_revision_is_the_one_from_before(
     cluster = new_cluster(1)
     if server.etcd:
         cluster[0].command = (server.etcd,)
+    else:
+        cluster[0].flags["compact-hash-check-enabled"] = "true"
     client = cluster.start()[0].client
     assert client.hash_kv() == (1084519789, -1, 1)
     write_history(client)

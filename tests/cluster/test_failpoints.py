@@ -13,6 +13,7 @@ import pytest
 from esker.node.runtime.failpoint import EXIT_CODE, FAILPOINTS
 from tests.cluster.client import NO_RESPONSE, ApiError, b64
 from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.operating import says
 
 KEYS = 16
 QUOTA_BYTES = 4 << 20
@@ -148,6 +149,8 @@ def test_killed_while_a_snapshot_is_taken(new_cluster, failpoint: str) -> None:
     cluster.wait_leader()
     for number in range(100):
         cluster_client.client.put(b"key/%d" % (number % 7), b"%d" % number)
+    for member in cluster.running():  # The log is truncated only once the database is durable.
+        says(member, "saved a snapshot marker")
     lagging.start()
     wait_until("the leader died taking it", lambda: len(cluster.running()) < len(cluster))
     for member in cluster:
@@ -166,7 +169,7 @@ def test_killed_while_a_snapshot_is_taken(new_cluster, failpoint: str) -> None:
 @pytest.mark.parametrize("failpoint", places("backend", "wal", "apply"))
 def test_killed_while_writing(new_cluster, failpoint: str) -> None:
     """Every acknowledged write ends up on every member, exactly once."""
-    cluster = new_cluster(3).start()
+    cluster = new_cluster(3, backend_batch_interval="10ms").start()
     victim = cluster.followers()[0]
     victim.kill()
     at_cut = failpoint.endswith("_cut")

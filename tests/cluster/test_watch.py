@@ -150,7 +150,8 @@ def test_a_stopping_member_ends_streams_without_the_last_chunk(alone: Member) ->
 
 def test_a_watch_continues_over_a_snapshot(new_cluster) -> None:
     """A member is paused until it needs a snapshot. Its watchers miss no events."""
-    cluster = new_cluster(3, snapshot_count=40, snapshot_catchup_entries=5).start()
+    flags = {"snapshot_catchup_entries": 5, "backend_batch_interval": "10ms"}
+    cluster = new_cluster(3, snapshot_count=40, **flags).start()
     lagging = cluster.followers()[0]
     others = [member for member in cluster if member is not lagging]
     with Watching(lagging.client_url, [create_prefix(b"key/"), create(b"key/03")]) as stream:

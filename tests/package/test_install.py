@@ -105,7 +105,7 @@ def test_wheel_has_all_files_below_one_name(archives: Path) -> None:
         f"{name}/{path.relative_to(folder)}"
         for name, folder in folders.items()
         for path in folder.rglob("*")
-        if path.is_file() and "__pycache__" not in path.parts
+        if path.is_file() and "__pycache__" not in path.parts and path.suffix != ".md"
     }
     modules = (ROOT / "build-backend/compiled-modules.txt").read_text().splitlines()[1:]
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
