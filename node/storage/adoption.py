@@ -135,6 +135,8 @@ class Adoption:
                 "etcd has raised the CORRUPT alarm for this member, whose data might be copied to"
                 f" all others. {_UNTOUCHED}. Resolve the alarm under etcd first"
             )
+        # This may be a database that etcd has received, and that is larger than `db`.
+        self._require_space(self._config.data_dir, space_needed(os.path.getsize(found.database)))
         if found.has_v2_keys:
             log.warning(V2_WARNING)
         return found

@@ -540,7 +540,11 @@ def test_a_received_database_that_is_not_in_place_yet(
     switch(cluster)
     assert member.wait_exit() == 1 and "untouched" in says(member, "older than the snapshot")
     _, index_and_suffix = max(snap.glob("*.snap")).name.split("-")
-    (snap / f"{index_and_suffix}.db").write_bytes(received)
+    (file := snap / f"{index_and_suffix}.db").write_bytes(received)
+    os.truncate(file, shutil.disk_usage(snap).free)  # Its size counts, and not that of `db`.
+    member.start()
+    assert member.wait_exit() == 1 and "untouched" in says(member, "of free space")
+    os.truncate(file, len(received))
     assert has_color(cluster.start())
 
 
