@@ -9,7 +9,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from esker.analyzer.truncation import DIGEST_BYTES
-from esker.client import BlockingClient, Error, KeyValue, UnsupportedForLearner, rpcs
+from esker.client import BlockingClient, KeyValue, UnsupportedForLearner, rpcs
+from esker.doctor.locate import locate
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import Directories
 from esker.node.files.etcd_files.directory import DATABASE
@@ -84,18 +85,11 @@ class LiveMember:
         return next(each for each in (self.member, *self.members) if not each.isLearner)
 
     def client_of(self, member: Member) -> BlockingClient:
-        """Return a client for that member alone. Raises Error if it has no URL that leads to it."""
+        """Return a client for that member alone. Raises Error if no URL leads to it."""
         if self.member.ID == member.ID:
             return self.client
-        failure = Error("it has no client URL that leads to it from here")
-        for url in member.clientURLs:
-            try:
-                client = self._cluster.at(url)
-                if client.call(rpcs.STATUS).header.member_id == member.ID:
-                    return client
-            except Error as error:
-                failure = error
-        raise failure
+        url, _ = locate(self._cluster, member)
+        return self._cluster.at(url)
 
     @property
     def wal_dir(self) -> str:
