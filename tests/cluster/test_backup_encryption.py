@@ -150,6 +150,7 @@ def test_going_back_to_a_key_and_losing_its_only_snapshot(lone: Cluster, tmp_pat
     with new_backup(tmp_path, lone, key := flag(tmp_path / "old", old), "--snapshot-interval=1s"):
         restore = "backup", "restore", backup.destination, str(tmp_path / "again.db"), key
         wait_until("it can be restored", lambda: run(*restore).code == 0)
+    assert color_at(backup, lone[0].client.revision(), key) == b"green"
 
 
 def test_nothing_is_decrypted_outside_tmpdir(lone: Cluster, tmp_path: Path) -> None:

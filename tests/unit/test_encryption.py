@@ -5,13 +5,17 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import tempfile
 from io import BytesIO
 from pathlib import Path
 
 import pyrage
 import pytest
 
-from esker.encryption import EncryptionError, Keys, read_keys
+from esker.encryption import EncryptionError, Keys, is_encrypted, read_keys
+from esker.undo import saved
+from esker.undo.errors import UndoError
+from esker.undo.plan import Change
 
 
 def new_key() -> str:
@@ -120,3 +124,16 @@ def test_a_key_in_place_of_its_path_is_not_repeated() -> None:
     with pytest.raises(EncryptionError, match="path") as caught:
         read_keys(key)
     assert key not in str(caught.value)
+
+
+def test_the_values_that_an_undo_saves_need_the_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    keys, origin = key_file(tmp_path / "key"), saved.Origin(1, 2, b"color", b"")
+    changes = [Change(b"color", b"red", lease=0, seen=3, held=False)]
+    path = saved.save(origin, changes, keys)
+    assert is_encrypted(path) and saved.load(origin, path, keys) == changes
+    for wrong in (Keys(), key_file(tmp_path / "other")):
+        with pytest.raises(UndoError, match=r"is encrypted|no key in"):
+            saved.load(origin, path, wrong)
