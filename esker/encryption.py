@@ -53,6 +53,10 @@ class Keys:
         """What a command that is suggested to the user needs in order to have these keys."""
         return [f"--key-file={self.path}"] if self else []
 
+    def opens(self, name: str) -> bool:
+        """Whether a file with the key of this name can be read. It is empty for a plain file."""
+        return not name or name in self.names
+
     def encrypt(self, compressed: bytes) -> bytes:
         """Without a key, return the data as it is."""
         if not self:

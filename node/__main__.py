@@ -165,18 +165,17 @@ async def _serve(
 
     # A start that takes longer than this mostly waits, for peers or the disk.
     early_import = asyncio.get_running_loop().call_later(0.1, import_http1)
-    life = run_member(
-        config,
-        seams,
-        shutdown,
-        opened=opened,
-        serving=serving,
-        stopped=lambda: _on_stop_signal(_exit_during_startup),
-        waiting_for=announcer.waiting if announcer else lambda _: None,
-        memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
-    )
     try:
-        await life
+        await run_member(
+            config,
+            seams,
+            shutdown,
+            opened=opened,
+            serving=serving,
+            stopped=lambda: _on_stop_signal(_exit_during_startup),
+            waiting_for=announcer.waiting if announcer else lambda _: None,
+            memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
+        )
     finally:
         early_import.cancel()  # The loop's threads are about to be shut down.
 

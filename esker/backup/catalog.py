@@ -93,10 +93,11 @@ class Generation:
         """Leave out the change files that `keys` do not open, and that are older than the snapshot
         from which `revision` is restored. On an idle cluster, they have that snapshot's revision.
         """
-        known = {"", *keys.names}
         base = max((file for file in self.snapshots if file.last <= revision), default=None)
-        retired = (f for f in self.changes if f.key not in known and base and f.last <= base.last)
-        return self.without({file.name for file in retired if base and file.time < base.time})
+        if base is None:
+            return self
+        older = (file for file in self.changes if file.last <= base.last and file.time < base.time)
+        return self.without({file.name for file in older if not keys.opens(file.key)})
 
     def without(self, names: Collection[str]) -> Self:
         return replace(

@@ -252,7 +252,7 @@ def fetch_snapshot(destination: Destination, file: File, target: IO[bytes] | Non
 def require_keys(destination: Destination, files: Iterable[File]) -> None:
     """Raise MissingKey unless the destination's keys open all these files."""
     url, keys = destination.url, destination.keys
-    if missing := sorted({file.key for file in files} - {"", *keys.names}):
+    if missing := sorted({file.key for file in files if not keys.opens(file.key)}):
         problem = f"{url} has files that are encrypted with the key {missing[0]}..."
         if not keys:
             raise MissingKey(f"{problem} Give that key in --key-file")

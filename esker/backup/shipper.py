@@ -319,7 +319,7 @@ class Shipper:
         """Return the end of this cluster's newest generation, or else a new generation."""
         cluster_id, everything = self._probe(member).cluster_id, read_generations(self._destination)
         own = [each for each in everything if each.cluster_id == cluster_id]
-        # Also for a new cluster: it must not go on in the clear, or with a key given by mistake.
+        # Also for a new cluster: it must not continue unencrypted, or with a key given by mistake.
         for each in (own or everything)[-1:]:
             require_keys(self._destination, each.newest_files)
         own = [each for each in own if self._epoch_min <= each.epoch.number == own[-1].epoch.number]

@@ -263,10 +263,10 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
     A generation with bad files is replaced by a new one, so in earlier ones they are a warning.
     """
     usable, verdicts = [], []
+    keys = catalog.destination.keys
     for listed in catalog.generations:
         # `_check_encryption` reports the files whose key is missing.
-        known = {"", *catalog.destination.keys.names}
-        locked = {f.name for f in listed.snapshots + listed.changes if f.key not in known}
+        locked = {f.name for f in listed.snapshots + listed.changes if not keys.opens(f.key)}
         damaged, named = _read_files(catalog.destination, listed.without(locked), reporter)
         generation = listed
         if damaged:

@@ -128,15 +128,15 @@ class Rehearsal:
         return True
 
     def _try_until_conclusive(self, live: LiveMember) -> _Trial:
-        """Raises BootstrapError once two copies in a row have been refused for the same reason."""
-        refusal = ""
+        """Raises BootstrapError once two copies in a row have been rejected for the same reason."""
+        rejection = ""
         for _ in range(ATTEMPTS):
             try:
                 done = self._try(live)
             except BootstrapError as error:
-                if str(error) == refusal:
+                if str(error) == rejection:
                     raise
-                refusal = str(error)
+                rejection = str(error)
             except (Compacted, FutureRevision):
                 continue
             else:
@@ -144,7 +144,7 @@ class Rehearsal:
                     return done
         raise CannotRehearse(
             "a write or a compaction has spoiled every copy. Try again when etcd is less busy"
-            + (f" ({self._with_real_paths(refusal, live)})" if refusal else "")
+            + (f" ({self._with_real_paths(rejection, live)})" if rejection else "")
         )
 
     def _try(self, live: LiveMember) -> _Trial:

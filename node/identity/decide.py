@@ -1,7 +1,8 @@
 """Decides who a member is, from its flags, its files and what its peers say.
 
 `decide` is pure. A starting member calls it until it may run, and a running one whenever it hears
-from a process that is not connected to it. README.md has the terms, and the same table.
+from a process that is not connected to it. The README beside this file has the terms, and the
+same table.
 """
 
 from __future__ import annotations
