@@ -1,6 +1,6 @@
 # docs/helm.md explains how to install and operate this chart.
 
-# Required: an image built from the repository's Dockerfile, such as registry.example.com/esker:0.3.0.
+# Required: an image built from the repository's Dockerfile, such as registry.example.com/esker:0.5.0.
 image: ""
 imagePullSecrets: []
 

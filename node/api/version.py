@@ -1,6 +1,6 @@
 """The versions that a member reports. Some clients use them for feature detection."""
 
-VERSION = "0.3.0"
+VERSION = "0.5.0.dev0"
 """esker's own version."""
 
 API_VERSION = "3.7.5"

@@ -16,8 +16,8 @@ from tests.docs.pages import steps
 from tests.helm.chart import output
 
 NODE = "esker-test-node"
-ESKER = "registry.example.com/esker:0.3.0"
-ESKER_AS_ETCD = "registry.example.com/esker/etcd:3.7.5-esker.0.3.0"
+ESKER = "registry.example.com/esker:0.5.0"
+ESKER_AS_ETCD = "registry.example.com/esker/etcd:3.7.5-esker.0.5.0"
 REPOSITORY = "kubeadm.test"
 """That of Kubernetes' own images."""
 PAUSE, ETCD = f"{REPOSITORY}/pause:1", f"{REPOSITORY}/etcd:3.7.5"

@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from packaging.version import Version
+
 from tests.tidy.source import IN_ONE_PROCESS, ROOT, files, modules
 
 pytestmark = IN_ONE_PROCESS
@@ -96,7 +98,10 @@ def test_the_version_is_the_same_everywhere() -> None:
         "CHANGELOG.md": r"^## (\d\S+)",
     }
     found = {
-        name: re.findall(pattern, (ROOT / name).read_text(), re.MULTILINE)[0]
+        name: Version(re.findall(pattern, (ROOT / name).read_text(), re.MULTILINE)[0])
         for name, pattern in patterns.items()
     }
+    released = found.pop("CHANGELOG.md")
     assert len(set(found.values())) == 1, found
+    version = found["pyproject.toml"]
+    assert version > released if version.is_devrelease else version == released
