@@ -48,13 +48,13 @@ def test_layout() -> None:
     hello = Hello(2, StreamKind.SNAPSHOT, 0xC, 1, 2, CHALLENGE)
     data = hello.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 1, 2))
-    assert data == b"ESKR\x00\x02\x02\x05" + ids + CHALLENGE
+    assert data == b"ESKR\x00\x02\x02\x06" + ids + CHALLENGE
     assert len(data) == HELLO_BYTES
     assert read_hello(data + b"more") == hello
     reply = HelloReply(2, Verdict.ACCEPTED, 0xC, 2, RESPONSE, CHALLENGE, b"us")
     data = reply.pack()
     ids = b"".join(n.to_bytes(8, "big") for n in (0xC, 2))
-    assert data == b"ESKR\x00\x02\x00\x05" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
+    assert data == b"ESKR\x00\x02\x00\x06" + ids + RESPONSE + CHALLENGE + b"\0\0\0\x02us"
     assert read_hello_reply(data) == reply
     confirmation = Confirmation(RESPONSE, b"them")
     assert confirmation.pack() == RESPONSE + b"\0\0\0\x04them"
