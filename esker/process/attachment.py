@@ -35,9 +35,6 @@ IDLE_POLL_SECONDS = 0.25
 
 _RELEASE = sys.prefix, os.path.realpath(__file__), os.stat(__file__).st_mtime_ns
 """Changes with the environment, also behind a link such as `current`, and with an upgrade."""
-_OLD_SUPERVISOR = State(
-    error="a program with an older release of esker serves it. Stop that first", is_refused=True
-)
 
 _sockets: WeakSet[socket.socket] = WeakSet()
 """The connections to supervisors. A forked child closes them, or it would keep the member alive."""
@@ -165,6 +162,4 @@ class Attachment:
             level, text = message["log"]
             log.log(LEVELS.get(level, logging.ERROR), "%s", text)
         elif "state" in message:
-            fields = message["state"]
-            is_old = "is_refused" not in fields
-            self._state = _OLD_SUPERVISOR if is_old else State(**known_fields(State, fields))
+            self._state = State(**known_fields(State, message["state"]))
