@@ -141,11 +141,13 @@ class _Process(State, tag_field="kind"):
 class Running(_Process, tag="running"):
     """It sends no `members` until it has a copy of the data, since it knows them only by hearsay.
 
-    `unlisted` has the IDs of the members that its cluster spec does not list.
+    `unlisted` has the IDs of the members that its cluster spec does not list. `is_starting`
+    means that it accepts no clients yet.
     """
 
     has_leader: bool = False
     unlisted: list[int] = []
+    is_starting: bool = False
 
 
 class Waiting(_Process, tag="waiting"):

@@ -33,8 +33,6 @@ from esker.node.identity.facts import Flags, Heard, Report, are_different_tokens
 from esker.node.identity.survey import PeerPorts, ask
 from esker.protocol.messages import Member
 
-FIRST_VERSION = 5
-"""The protocol version in which members began to bump the revision in a recovery."""
 STEP_SECONDS = 600.0
 """How long a member may take for a step. It verifies its whole database when it restarts."""
 SILENT_SECONDS = 30.0
@@ -71,6 +69,17 @@ class Party(NamedTuple):
     @property
     def is_busy(self) -> bool:
         return isinstance(self.state, Waiting) and self.state.is_busy
+
+    @property
+    def has_leader(self) -> bool:
+        return isinstance(self.state, Running) and self.state.has_leader
+
+    def serves(self, origin: int) -> bool:
+        """Whether it responds to clients as a voter of the cluster with this origin."""
+        state = self.state
+        if not isinstance(state, Running) or state.origin != origin or state.is_starting:
+            return False
+        return state.has_leader and any(state.member == each.ID for each in state.voters)
 
     @property
     def can_vote(self) -> bool:
@@ -160,8 +169,6 @@ class Plan(NamedTuple):
         for party in self.parties:
             if party.is_busy:
                 raise RecoveryError(f"{party.name} is not ready to take part. See its log")
-            if party.state and party.state.version < FIRST_VERSION:
-                raise RecoveryError(f"{party.name} runs an older release. Upgrade or stop it first")
         unnamed = [party for party in self.others if party.name not in self.lost]
         if silent := [party.name for party in unnamed if party.state is None]:
             raise RecoveryError(
@@ -201,7 +208,21 @@ class Recovery:
         self._now = asyncio.get_running_loop().time
 
     async def plan(self, lost: Collection[str], *, restores: bool) -> Plan:
-        """Find the members. This changes nothing."""
+        """Find the members. This changes nothing. Unless it `is_needed`, they have a leader."""
+        deadline = self._now() + SETTLE_SECONDS
+        while True:
+            plan = await self._find_members(lost, restores=restores)
+            if plan.is_needed or any(party.has_leader for party in plan.parties):
+                return plan
+            if self._now() > deadline:
+                raise RecoveryError(
+                    "enough members are running for a quorum, but they elect no leader. Their logs"
+                    " say why they cannot connect. To do without some of them, stop those, and name"
+                    " them in --lost"
+                )
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _find_members(self, lost: Collection[str], *, restores: bool) -> Plan:
         flags = self._flags
         if flags.name in lost:
             raise RecoveryError(f"{flags.name} is in --lost, so run this beside another member")
@@ -294,7 +315,7 @@ class Recovery:
             await asyncio.sleep(_POLL_SECONDS)
 
     async def carry_out(self, plan: Plan, origin: int) -> Plan:
-        """Take the other steps. Return the members' states once the cluster serves."""
+        """Take the other steps. Return the members' states once the keeper serves clients."""
         if plan.restores:
             ((_, own),) = await self._settled([plan.keeper.seat], origin)
             if own is None or origin not in own.staged:
@@ -323,11 +344,17 @@ class Recovery:
         await self._give_birth(frozen.keeper, order)
         deadline = self._now() + REJOIN_SECONDS
         while True:
-            await asyncio.sleep(_POLL_SECONDS)
-            keeper, *rest = await self._ask([plan.keeper.seat, *seats])
-            has_all = keeper.state and len(keeper.state.voters) >= len(frozen.states)
-            if has_all or self._now() > deadline:
+            keeper, *rest = parties = await self._ask([plan.keeper.seat, *seats])
+            has_all = sum(party.serves(origin) for party in parties) >= len(frozen.states)
+            is_late = self._now() > deadline
+            if keeper.serves(origin) and (has_all or is_late):
                 return plan._replace(keeper=keeper, others=rest)
+            if is_late:
+                raise RecoveryError(
+                    f"{keeper.name} has started the new cluster, but has stopped serving since."
+                    " See its log"
+                )
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _freeze(self, plan: Plan, origin: int) -> Plan:
         """Seal the keeper last, so that it is least likely to be behind."""
@@ -354,7 +381,7 @@ class Recovery:
                 raise RecoveryError(f"{keeper.name} has stopped again. See its log, and try again")
             if is_as_ordered and order.restores and order.origin not in state.staged:
                 raise RecoveryError(f"{keeper.name} has lost the restored snapshot. Run this again")
-            return isinstance(state, Running) and state.origin == order.origin and state.has_leader
+            return Party(keeper.seat, state).serves(order.origin)
 
         self.has_ordered_birth = True
         self._say(f"Starting the new cluster on {keeper.name}")

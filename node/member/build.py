@@ -140,6 +140,7 @@ class Builder:
         opened, replica = loaded
         identity, members = opened.identity, replica.applier.members
         step_down = StepDown(config, shutdown)
+        is_serving = asyncio.Event()
 
         def own() -> Running:
             state = self.directory.state_of(identity, replica, parts.driver.position())
@@ -153,6 +154,7 @@ class Builder:
                 staged=self.directory.staged(),
                 has_leader=replica.leader != NONE,
                 unlisted=[each.ID for each in state.members if spec and not spec.lists(each)],
+                is_starting=not is_serving.is_set(),
             )
 
         def alert(cause: Decision | Order) -> None:
@@ -209,6 +211,7 @@ class Builder:
             parts,
             wal=wal,
             port=seams.port(parts),
+            is_serving=is_serving,
             waiting=self._waiting,
             moved=advise_if_moved(start.flags, own()),
             lookout=lookout,

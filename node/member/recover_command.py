@@ -168,7 +168,7 @@ async def _recover(config: NodeConfig, options: argparse.Namespace) -> None:
     finally:
         if not recovery.has_ordered_birth:
             _discard(config, str(origin))
-    voters = [each.name for each in done.keeper.state.voters] if done.keeper.state else []
+    voters = [party.name for party in done.parties if party.serves(origin)]
     print(f"Recovered. Voting: {', '.join(sorted(voters))}")
     if waiting := [party.name for party in done.others if party.name not in voters]:
         print(f"Yet to rejoin: {', '.join(waiting)}. Each votes once it runs and has caught up.")

@@ -52,7 +52,7 @@ class RunningMember:
     """A cluster member. `run` returns after `shutdown.stop()`, and raises after
     `shutdown.fail(error)`.
 
-    `port` accepts clients, using `tls`. For `publish(published)`, see
+    `port` accepts clients, using `tls`, once `is_serving` is set. For `publish(published)`, see
     `node.membership.publish`. `tasks` run beside those of the features. `moved` is set if the
     member is not at the peer URL in its member list.
     """
@@ -60,6 +60,7 @@ class RunningMember:
     parts: Parts
     wal: WalThread
     port: ClientPort
+    is_serving: asyncio.Event
     waiting: Waiting
     moved: Advice | None
     lookout: Lookout
@@ -169,6 +170,7 @@ class RunningMember:
                 "peers": ",".join(config.listen_peer_urls),
             },
         )
+        self.is_serving.set()
         serving()
 
     async def _wait_for_state(self) -> None:

@@ -275,7 +275,7 @@ def test_recover_asks_first_and_happens_once(filled: Cluster) -> None:
         f"Start {lost.client_url}. "
     )
     assert recover(survivor, "--lost=n3", answer="yes\n").returncode == 0
-    wait_until("it serves again", lambda: has_writes(survivor))
+    assert has_writes(survivor)
     assert "nothing to recover" in recover(survivor, "--lost=n3", "--yes").stdout
     wait_whole(filled.start())
 

@@ -81,6 +81,30 @@ async def test_the_survivor_rebuilds_the_cluster_once(site: Site, others: str) -
     assert (site["m2"].number, site["m2"].members.origin) == (number, origin)
 
 
+@pytest.mark.parametrize("others", ["wiped", "running"])
+@scenario
+async def test_the_voters_serve_when_the_command_ends(site: Site, others: str) -> None:
+    """The initial corruption check keeps a member that has a leader from serving for a while."""
+    await site.found(THREE, "--feature-gates=InitialCorruptCheck=true")
+    snapshot = await site.snapshot()
+    if others == "wiped":
+        await site.wipe("m2 m3")
+    await recover(site["m1"], "m2 m3", snapshot)
+    assert all(member.listening for member in site.each("m1" if others == "wiped" else THREE))
+
+
+@scenario
+async def test_members_that_cannot_elect_a_leader_are_no_quorum(site: Site) -> None:
+    await site.found()
+    site.install("operator")
+    site.cut("m1", "m2 m3")
+    site.cut("m2", "m3")
+    await asyncio.sleep(5)
+    recovery = Recovery(Flags.of(site["m1"].config()), SimDiscovery(site["operator"]), print)
+    with pytest.raises(RecoveryError, match="leader"):
+        await recovery.plan([], restores=False)
+
+
 @scenario
 async def test_a_silent_member_must_be_named(site: Site) -> None:
     await site.found()
