@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from functools import lru_cache
 from itertools import pairwise
@@ -77,8 +78,6 @@ def find_secrets(path: str, environment: Mapping[str, str]) -> tuple[str, ...]:
 
 def secure(context: ssl.SSLContext, secrets: tuple[str, ...]) -> None:
     """Make a new context accept only those who have one of the secrets, at any address."""
-    from tempfile import NamedTemporaryFile
-
     credentials = _credentials(secrets)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
@@ -86,11 +85,25 @@ def secure(context: ssl.SSLContext, secrets: tuple[str, ...]) -> None:
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST
     context.load_verify_locations(cadata=credentials.authorities)
     # Python loads a key only from a file. It is encrypted, with a password that stays in memory.
+    with _as_file(credentials.chain_and_key) as path:
+        context.load_cert_chain(path, password=credentials.password)
+
+
+@contextmanager
+def _as_file(data: bytes) -> Iterator[str]:
+    """Yield the path of a file with this data. On Linux, that needs no writable file system."""
+    if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+        with open(os.memfd_create("esker"), "wb", buffering=0) as memory:
+            memory.write(data)
+            yield f"/proc/self/fd/{memory.fileno()}"
+        return
+    from tempfile import NamedTemporaryFile
+
     with NamedTemporaryFile(delete=False) as file:
         try:
-            file.write(credentials.chain_and_key)
+            file.write(data)
             file.close()
-            context.load_cert_chain(file.name, password=credentials.password)
+            yield file.name
         finally:
             os.unlink(file.name)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from contextlib import suppress
 
@@ -43,6 +44,19 @@ def accept_each_other(client: tuple[str, ...], server: tuple[str, ...]) -> bool:
 )
 def test_one_common_secret_is_enough(one, other, expected) -> None:
     assert accept_each_other(one, other) is accept_each_other(other, one) is expected
+
+
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="it needs Linux")
+def test_no_file_system_has_to_be_writable(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    assert accept_each_other((OLD,), (OLD,))
+
+
+def test_a_system_without_files_in_memory(tmp_path, monkeypatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    assert accept_each_other((OLD,), (OLD,))
+    assert not os.listdir(tmp_path)
 
 
 def test_every_release_derives_the_same_authority() -> None:
