@@ -15,7 +15,6 @@ import logging
 import os
 import socket
 import ssl
-import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -26,6 +25,7 @@ from esker.client.settings import Settings, parse_endpoints
 from esker.node.net.tls import certificate_of, is_valid_for
 from esker.node.runtime.children import run_child
 from esker.protocol.tls_trust import configure_trust
+from esker.scratch import scratch_directory
 
 log = logging.getLogger("esker.backup")
 
@@ -92,7 +92,7 @@ class SnapshotServer:
         options = [f"--{n}={request.query[n]}" for n in ("to", "generation") if n in request.query]
         if request.query.get("old-auth") == "true":
             options.append("--old-auth")
-        with tempfile.TemporaryDirectory(prefix="esker-restore-") as directory:
+        with scratch_directory() as directory:
             path = os.path.join(directory, "snapshot.db")
             await self._restore(path, options)
             response = web.StreamResponse()

@@ -62,6 +62,7 @@ from esker.node.files.verification import verify_member
 from esker.protocol.codec.protobuf import writer
 from esker.protocol.kv import KeyValue
 from esker.protocol.messages import RangeRequest, ResponseHeader
+from esker.scratch import scratch_directory
 from esker.snapshots.reporter import Reporter
 
 OK, FAILED, SKIPPED, WARNING = "ok", "FAILED", "skipped", "warning"
@@ -331,7 +332,7 @@ def _restore(
     catalog: Catalog, point: Point, spool: IO[bytes], reporter: Reporter
 ) -> tuple[LiveKeys, Restored]:
     """Create a member's data directory as an operator would, check it, and read its keys."""
-    with tempfile.TemporaryDirectory() as directory:
+    with scratch_directory() as directory:
         path, data_dir = os.path.join(directory, "snapshot.db"), os.path.join(directory, "data")
         result = write_snapshot(catalog, point, path, bump=0, old_auth=True, reporter=reporter)
         url = "http://localhost:2380"

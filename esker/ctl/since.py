@@ -5,7 +5,6 @@ database's own history. All functions raise SourceError, BackupError and the cli
 from __future__ import annotations
 
 import os
-import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -30,6 +29,7 @@ from esker.doctor.space_report import etcd_settings, file_report, member_report
 from esker.encryption import Keys as BackupKeys
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import RangeRequest
+from esker.scratch import scratch_directory
 
 FILE_SECONDS_MIN = 3000
 """Files whose modification times are closer than this were probably just copied."""
@@ -95,7 +95,7 @@ def from_backup(url: str, backup_keys: BackupKeys, moment: Moment, present: Pres
     client, catalog = present.client, Catalog.read(url, keys=backup_keys)
     cluster_id = client.call(rpcs.MEMBER_LIST).header.cluster_id if client else None
     point = catalog.locate(moment, cluster_id)
-    with tempfile.TemporaryDirectory(prefix="eskerctl-") as directory:
+    with scratch_directory() as directory:
         path = os.path.join(directory, "snapshot")
         write_snapshot(catalog, point, path, bump=0, old_auth=True, reporter=TERMINAL)
         keys = _read_keys(path)

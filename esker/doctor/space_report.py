@@ -6,8 +6,6 @@ An esker member builds the report itself. For etcd, it is built here from a down
 from __future__ import annotations
 
 import json
-import os
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,11 +15,11 @@ from esker.analyzer.analysis import analyze
 from esker.analyzer.findings import Settings
 from esker.analyzer.report import SpaceReport
 from esker.analyzer.report_json import json_of
-from esker.analyzer.source import SourceError
 from esker.client import BlockingClient, Error, Unimplemented, rpcs
 from esker.client.probes import read_page, reported_quota
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import SpaceRequest
+from esker.scratch import scratch_file
 from esker.snapshots.download import download
 from esker.snapshots.reporter import Reporter
 
@@ -67,8 +65,7 @@ def etcd_settings(client: BlockingClient) -> Settings:
 
 @contextmanager
 def temporary_snapshot(client: BlockingClient, reporter: Reporter) -> Iterator[str]:
-    with tempfile.TemporaryDirectory(prefix="eskerctl-") as directory:
-        path = os.path.join(directory, "snapshot")
+    with scratch_file("snapshot") as path:
         download(client, path, reporter)
         yield path
 
@@ -91,10 +88,4 @@ def member_report(client: BlockingClient, prefix: bytes, reporter: Reporter) -> 
             response = client.call(rpcs.SPACE, SpaceRequest(prefix, fresh=True))
         finally:
             done.set()
-    report = dict(json.loads(response.report))
-    if "verdict" not in report:
-        raise SourceError(
-            "this member is older than eskerctl: run `eskerctl snapshot save FILE`, and then"
-            " `eskerctl space --from FILE`"
-        )
-    return report
+    return dict(json.loads(response.report))

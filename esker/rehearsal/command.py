@@ -8,7 +8,6 @@ import os
 import re
 import signal
 import sys
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 
 import click
@@ -29,6 +28,7 @@ from esker.objects.units import human_bytes, human_duration
 from esker.rehearsal.checks import Forecast, Rehearsal
 from esker.rehearsal.live import CannotRehearse
 from esker.rehearsal.verdicts import FAILED, Verdict
+from esker.scratch import scratch_directory
 from esker.snapshots.errors import SnapshotError
 
 READY, NOT_READY, UNKNOWN = 0, 1, 2
@@ -87,7 +87,7 @@ def _rehearse(flags: Sequence[str], env_file: str, login: dict[str, str]) -> int
         raise CannotRehearse("etcd cannot use a secret. Add it after the switch")
     parent = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp is often in memory, which etcd needs.
     with (
-        tempfile.TemporaryDirectory(prefix="esker-", dir=os.path.abspath(parent)) as scratch,
+        scratch_directory(parent) as scratch,
         _connect(config, **login) as client,
     ):
         rehearsal = Rehearsal(config, scratch, TERMINAL)

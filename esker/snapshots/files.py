@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import struct
-import tempfile
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -26,6 +25,7 @@ from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file
 from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
+from esker.scratch import deleted_afterwards, scratch_file
 from esker.snapshots.errors import SnapshotError
 
 SYNC_BYTES = 4 << 20
@@ -39,13 +39,10 @@ _CANNOT_SYNC = errno.EACCES, errno.EBADF, errno.EINVAL, errno.ENOSYS, errno.ENOT
 def atomic_write(path: str) -> Iterator[str]:
     """Yield a temporary path, which is renamed to `path` on success and deleted on error."""
     part = f"{path}.part"
-    try:
+    with deleted_afterwards(part):
         yield part
         os.replace(part, path)
         sync_directory_if_possible(os.path.dirname(path) or ".")
-    finally:
-        if os.path.exists(part):
-            os.unlink(part)
 
 
 def write_encrypted(path: str, chunks: Iterable[bytes], keys: Keys) -> None:
@@ -76,9 +73,10 @@ def encrypting(path: str, keys: Keys) -> Iterator[str]:
     if not keys:
         yield path
         return
-    with tempfile.NamedTemporaryFile(prefix="eskerctl-") as plain:
-        yield plain.name
-        write_encrypted(path, chunks_of(plain), keys)
+    with scratch_file("snapshot") as plain:
+        yield plain
+        with open(plain, "rb") as file:
+            write_encrypted(path, chunks_of(file), keys)
 
 
 @contextmanager
@@ -90,10 +88,11 @@ def decrypted(path: str, keys: Keys) -> Iterator[str]:
     if not (os.path.isfile(path) and is_encrypted(path)):
         yield path
         return
-    prefix = f"{os.path.basename(path)[:100]}.decrypted-"  # Messages will name the copy.
-    with open(path, "rb") as source, tempfile.NamedTemporaryFile(prefix=prefix) as plain:
-        keys.unpack(source, plain, path)
-        yield plain.name
+    name = f"{os.path.basename(path)[:100]}.decrypted"  # Messages will name the copy.
+    with scratch_file(name) as plain:
+        with open(path, "rb") as source, open(plain, "wb") as target:
+            keys.unpack(source, target, path)
+        yield plain
 
 
 def sync_directory_if_possible(path: str) -> None:

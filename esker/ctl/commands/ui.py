@@ -6,7 +6,6 @@ import asyncio
 import os
 import signal
 import socket
-import tempfile
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -15,6 +14,7 @@ import click
 from esker.client import rpcs
 from esker.ctl.options import BACKUP, fail, new_client, until_interrupted
 from esker.ctl.parsing import Command
+from esker.scratch import scratch_directory
 
 if TYPE_CHECKING:
     from esker.ctl.ui.source import Source
@@ -35,11 +35,9 @@ def ui(path: str, port: int, backup: str | None) -> None:
     except OSError as error:
         reason = os.strerror(error.errno or 0).lower()
         fail(f"cannot listen on port {port}: {reason}. Choose another with --port")
-    # Copies of the database go in a directory that only this user can read, and every usual way to
-    # end the command must delete it. That includes a dropped SSH session.
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
-    with listener, tempfile.TemporaryDirectory(prefix="eskerctl-") as scratch:
+    with listener, scratch_directory() as scratch:
         asyncio.run(_serve(path, backup, scratch, listener))
 
 
