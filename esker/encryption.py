@@ -1,7 +1,8 @@
 """Encrypts backups and snapshots in the age format (https://age-encryption.org/v1).
 
 A key file is what `age-keygen` writes. It may have several keys: the first one encrypts, and all of
-them decrypt, so a key is replaced by putting the new one in front of it.
+them decrypt, so a key is replaced by putting the new one in front of it. Whatever only writes can
+have a file of public keys instead, as from `age-keygen -y`, and encrypts for all of them.
 
 An encrypted file is always compressed first, so `age -d -i KEY_FILE | zstd -d` opens it.
 """
@@ -36,21 +37,29 @@ class EncryptionError(Exception):
 class Keys:
     """The keys of the file at `path`. Without a file, this is false, and encrypts nothing.
 
-    `names` has each key's name, and `current` that of the one which encrypts, or "".
+    `names` has those of the keys that decrypt, and `current` that of the one which encrypts, or "".
     """
 
-    def __init__(self, path: str = "", identities: Sequence[Any] = ()) -> None:
+    def __init__(
+        self, path: str = "", identities: Sequence[Any] = (), recipients: Sequence[Any] = ()
+    ) -> None:
         self.path, self._identities = path, list(identities)
-        self._recipients = [each.to_public() for each in identities[:1]]
+        self._recipients = list(recipients) or [each.to_public() for each in identities[:1]]
         self.names = [str(each.to_public())[:_NAME_CHARACTERS] for each in identities]
-        self.current = self.names[0] if self.names else ""
+        self.current = str(self._recipients[0])[:_NAME_CHARACTERS] if self else ""
 
     def __bool__(self) -> bool:
-        return bool(self._identities)
+        return bool(self._recipients)
+
+    @property
+    def are_public(self) -> bool:
+        return bool(self._recipients) and not self._identities
 
     @property
     def option(self) -> list[str]:
-        """What a command that is suggested to the user needs in order to have these keys."""
+        """What a command that is suggested to the user needs in order to decrypt."""
+        if self.are_public:
+            return ["--key-file=PRIVATE_KEY_FILE"]
         return [f"--key-file={self.path}"] if self else []
 
     def opens(self, name: str) -> bool:
@@ -74,8 +83,8 @@ class Keys:
 
     def decrypt(self, source: IO[bytes], write: Callable[[bytes], int], name: str) -> None:
         """Pass on the compressed data. Raises EncryptionError, in which the file is `name`."""
-        if not self:
-            raise EncryptionError(f"{name} is encrypted. Give its key in --key-file")
+        if not self._identities:
+            raise EncryptionError(f"{name} is encrypted. Give its private key in --key-file")
         try:
             _run(pyrage.decrypt_io, source.read, write, self._identities)
         except _Rejected as error:
@@ -109,12 +118,13 @@ def read_keys(path: str) -> Keys:
     except OSError as error:
         raise EncryptionError(f"--key-file {path}: {error.strerror}") from error
     try:
-        return Keys(path, _parse(data))
+        return Keys(path, *_parse(data))
     except ValueError as error:
         raise EncryptionError(f"--key-file {path} {error}") from None
 
 
-def _parse(data: bytes) -> list[Any]:
+def _parse(data: bytes) -> tuple[list[Any], list[Any]]:
+    """Return the private keys and the public ones."""
     if _TLS_KEY.search(data):
         raise ValueError(
             "is a TLS key, which belongs in --key. `age-keygen` creates a backup's key"
@@ -123,18 +133,21 @@ def _parse(data: bytes) -> list[Any]:
         raise ValueError("is itself encrypted. Decrypt it with `age -d` first")
     if b"\0" in data:
         raise ValueError("is binary or UTF-16. Save it as UTF-8")
-    identities = []
+    identities, recipients = [], []
     for number, line in enumerate(data.decode("utf-8-sig", "replace").splitlines(), 1):
-        if line.strip().startswith("age1"):
-            raise ValueError(f"has a public key on line {number}. It needs the AGE-SECRET-KEY")
-        if (text := line.strip()) and not text.startswith("#"):
-            try:
+        text = line.strip()
+        try:
+            if text.startswith("age1"):
+                recipients.append(pyrage.x25519.Recipient.from_str(text))
+            elif text and not text.startswith("#"):
                 identities.append(pyrage.x25519.Identity.from_str(text))
-            except pyrage.IdentityError:
-                raise ValueError(f"has no AGE-SECRET-KEY-1... on line {number}") from None
-    if not identities:
+        except (pyrage.IdentityError, pyrage.RecipientError):
+            raise ValueError(f"has no valid age key on line {number}") from None
+    if identities and recipients:
+        raise ValueError("has both private and public keys. Keep only one kind")
+    if not (identities or recipients):
         raise ValueError("has no key. `age-keygen` creates one")
-    return identities
+    return identities, recipients
 
 
 def is_tls_key(path: str) -> bool:

@@ -46,8 +46,10 @@ backup:
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID,
   # AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, and ETCDCTL_USER (root:PASSWORD).
   secretName: ""
-  # A Secret whose entry backup.key is a file from age-keygen. If empty, nothing is encrypted.
+  # A Secret whose entry backup.key is a file from age-keygen.
   keySecretName: ""
+  # Allows a new backup without that key, which stores all secrets in the clear.
+  plain: false
   snapshotInterval: 1h
   retention: 24h
   storage:

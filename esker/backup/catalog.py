@@ -8,7 +8,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import groupby, pairwise, takewhile
-from operator import attrgetter
 from typing import NamedTuple, Self
 
 from esker.backup.destination import Destination, open_destination
@@ -74,6 +73,10 @@ class Generation:
     def current_at(self) -> float:
         """When it was last up to date, in Unix seconds; 0 if never."""
         return max((f.time for f in self.snapshots + self.changes if not f.late), default=0)
+
+    @property
+    def last_changes(self) -> File | None:
+        return max(self.changes, key=lambda file: (file.last, file.time), default=None)
 
     @property
     def newest_files(self) -> list[File]:
@@ -395,7 +398,8 @@ def _readings(generations: list[Generation]) -> list[File]:
     files: list[File] = []
     for each in generations:
         files += [file for file in each.changes if not file.late] or each.snapshots
-    return sorted(files, key=attrgetter("last", "time"))
+    # The file that has a revision's changes precedes the idle ones, whatever the clock said.
+    return sorted(files, key=lambda file: (file.last, file.after == file.last, file.time))
 
 
 def _at_time(generations: list[Generation], readings: list[File], at: float) -> list[Point]:

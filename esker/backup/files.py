@@ -254,8 +254,8 @@ def require_keys(destination: Destination, files: Iterable[File]) -> None:
     url, keys = destination.url, destination.keys
     if missing := sorted({file.key for file in files if not keys.opens(file.key)}):
         problem = f"{url} has files that are encrypted with the key {missing[0]}..."
-        if not keys:
-            raise MissingKey(f"{problem} Give that key in --key-file")
+        if not keys.names:
+            raise MissingKey(f"{problem} Give its private key in --key-file")
         raise MissingKey(
             f"{problem}, but {keys.path} has only {'..., '.join(keys.names)}... If you have"
             " replaced the key, keep the old one in that file, below the new one"

@@ -299,7 +299,11 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
             delete_files(destination, files)
         elif base := bases.get(generation.name):
             delete_files(destination, (file for file in generation.snapshots if file < base))
-            delete_files(destination, (f for f in generation.changes if _precedes(f, base)))
+            # A restart continues from the last change file, which is old if the cluster is idle.
+            last = generation.last_changes
+            kept = last if last and last.last >= base.last else None
+            expired = (f for f in generation.changes if _precedes(f, base) and f != kept)
+            delete_files(destination, expired)
     destination.delete_abandoned(now - ABANDONED_SECONDS, parse_name)
 
 

@@ -63,6 +63,7 @@ from esker.client import (
     rpcs,
 )
 from esker.client.runtime.backoff import pauses
+from esker.encryption import VARIABLE
 from esker.protocol import messages as m
 from esker.protocol.codec.protobuf import writer
 
@@ -73,6 +74,8 @@ IDLE_SECONDS = 10.0
 """An idle cluster gets an empty change file this often, to record that nothing was written."""
 STALE_SECONDS = 5.0
 """A round that takes this long, as when the process is suspended, says nothing about the time."""
+STEP_SECONDS_MIN = 0.1
+"""A smaller difference between two clocks may come from reading one after the other."""
 FILE_BYTES = 4 << 20
 """A round ends early once it has this much, before compression."""
 BACKLOG_BYTES = 64 << 20
@@ -124,10 +127,22 @@ class Shipper:
 
     - `_broken`: the generations that this process could not continue.
     - `_epoch_min`: the cluster is known not to continue any epoch with a lower number.
+    - `_clock_offset`: the wall clock minus the monotonic one, when the backup was last up to date.
+
+    With `needs_key`, it does not start a new destination in the clear.
     """
 
-    def __init__(self, client: BlockingClient, destination: Destination, status: Status) -> None:
+    def __init__(
+        self,
+        client: BlockingClient,
+        destination: Destination,
+        status: Status,
+        *,
+        needs_key: bool = False,
+    ) -> None:
         self._client, self._destination, self._status = client, destination, status
+        self._needs_key = needs_key
+        self._clock_offset = time.time() - time.monotonic()
         self._chain: _Chain | None = None
         self._backlog: deque[tuple[str, bytes]] = deque()
         self._next_upload = 0.0
@@ -318,6 +333,12 @@ class Shipper:
     def _find_chain(self, member: BlockingClient) -> _Chain:
         """Return the end of this cluster's newest generation, or else a new generation."""
         cluster_id, everything = self._probe(member).cluster_id, read_generations(self._destination)
+        is_new = not (everything or self._status.started)
+        if is_new and self._needs_key and not self._destination.keys:
+            raise MissingKey(
+                f"{self._destination.url} has no backup yet, and there is no key. Give one in"
+                f" --key-file or {VARIABLE}, or add --plain to store all secrets in the clear"
+            )
         own = [each for each in everything if each.cluster_id == cluster_id]
         # Also for a new cluster: it must not continue unencrypted, or with a key given by mistake.
         for each in (own or everything)[-1:]:
@@ -356,7 +377,7 @@ class Shipper:
 
     def _resume(self, generation: Generation) -> _Chain | None:
         """Return the end of the generation, unless its last file is unusable."""
-        file = max(generation.changes, key=lambda each: (each.last, each.time), default=None)
+        file = generation.last_changes
         if file is None:
             return None
         try:
@@ -366,6 +387,10 @@ class Shipper:
                 raise
             log.warning("starting a new generation: %s", error)
             return None
+        if file.time > time.time():
+            # The clock has stepped back, and may have run on until the next file was due.
+            reached = file.time + IDLE_SECONDS + ROUND_SECONDS
+            self._clock_offset = max(self._clock_offset, reached - time.monotonic())
         pending = Changes(
             after=last.last,
             last=last.last,
@@ -408,10 +433,18 @@ class Shipper:
     def _seal(self, chain: _Chain, revision: int, probed_at: float) -> bool:
         """Move the pending changes to the backlog. Return whether they are up to date, given that
         the cluster was at `revision` at the time `probed_at`.
+
+        After the clock has stepped back, files get the time that it would have shown, until one is
+        up to date. That file tells a restore how far the clock had come. Without it, later writes
+        would seem to precede the moments between the last file and the step.
         """
         pending, now = chain.pending, time.time()
         current = pending.last >= revision and now - probed_at < STALE_SECONDS
-        idle = current and abs(now - chain.sealed_at) >= IDLE_SECONDS
+        stamp = max(now, time.monotonic() + self._clock_offset)
+        has_stepped = stamp - now > STEP_SECONDS_MIN
+        if current:
+            self._clock_offset = now - time.monotonic()
+        idle = current and (has_stepped or abs(now - chain.sealed_at) >= IDLE_SECONDS)
         has_new_settings = pending.auth != chain.sealed_auth or pending.quota != chain.sealed_quota
         if pending.changes or pending.ttls or has_new_settings or idle:
             _queue_lookups(chain)
@@ -419,7 +452,7 @@ class Shipper:
             pending.compacted = self._compacted
             pending.snapshot = self._status.snapshot_name(chain.generation)
             keys = self._destination.keys
-            name, data = pack_changes(chain.generation, pending, now, late=not current, keys=keys)
+            name, data = pack_changes(chain.generation, pending, stamp, late=not current, keys=keys)
             self._backlog.append((name, data))
             if pending.changes:
                 pending.previous = name

@@ -42,7 +42,7 @@ KEY_FILE = click.option(
     "keys",
     metavar="FILE",
     callback=_read,
-    help=f"age key that encrypts and decrypts the files; or set {VARIABLE}",
+    help=f"age key of the files; a public one only encrypts; or set {VARIABLE}",
 )
 
 PLAIN = click.option("--plain", is_flag=True, help="do not encrypt the new file, despite a key")

@@ -31,7 +31,10 @@ def test_the_history_and_the_findings_have_times(new_cluster: NewCluster, page: 
 
 def test_etcd_has_times_from_a_backup(page: Page, tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
-    with running_etcd(tmp_path) as etcd, Background("backup", "run", backup, at=etcd.client_url):
+    with (
+        running_etcd(tmp_path) as etcd,
+        Background("backup", "run", backup, "--plain", at=etcd.client_url),
+    ):
         wait_backed_up(backup, 1)
         wait_backed_up(backup, etcd.client.put(b"color", b"red"))
         with eskerctl_ui(tmp_path, "--endpoints", etcd.client_url, "--backup", backup) as url:

@@ -51,6 +51,8 @@ class BackupProcess:
             "from esker.ctl.__main__ import main; sys.exit(main())"
         )
         command = ["backup", "run", self.destination, f"--listen-metrics={self.address}"]
+        if not any(flag.startswith("--key-file") for flag in self._flags):
+            command.append("--plain")
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-c", main, *command, *self._flags],

@@ -16,10 +16,11 @@ from esker.encryption import is_encrypted
 from tests.cluster.backups import BackupProcess, keys_in, new_backup, restore_into, served
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
-from tests.cluster.eskerctl import all_of, ok, run
+from tests.cluster.eskerctl import Background, all_of, ok, run
 from tests.cluster.harness import Cluster, free_port, wait_until
 from tests.cluster.operating import recover
-from tests.unit.test_encryption import new_key
+from tests.cluster.storage_faults import database
+from tests.unit.test_encryption import new_key, public_key
 
 
 @pytest.fixture
@@ -106,6 +107,35 @@ def test_a_missing_or_wrong_key_changes_nothing(
             assert done.code == 1 and "encrypted with the key age1" in done.err, done.err
     assert run("backup", "run", url, "--key-file=", at=all_of(lone)).code == 128
     assert files_of(backup) == files and not (tmp_path / "new.db").exists()
+
+
+def test_a_new_destination_needs_a_key_or_plain(lone: Cluster, tmp_path: Path) -> None:
+    url, key, at = str(tmp_path / "backup"), new_key(), all_of(lone)
+    private, public = flag(tmp_path / "key", key), flag(tmp_path / "public", public_key(key))
+    for flags in ((), (public,), (private, "--plain")):
+        assert run("backup", "run", url, *flags, at=at).code
+    assert not os.path.exists(url)
+
+    back_up(tmp_path, lone, b"green")
+    lone[0].client.put(b"color", b"blue")
+    with Background("backup", "run", url, at=at):
+        wait_until("it continues", lambda: Catalog.read(url).highest == lone[0].client.revision())
+
+
+def test_a_writer_needs_only_the_public_key(lone: Cluster, tmp_path: Path) -> None:
+    key, at = new_key(), all_of(lone)
+    private, public = flag(tmp_path / "key", key), flag(tmp_path / "public", public_key(key))
+    saved, restored, converted = (str(tmp_path / name) for name in ("a.db", "b.db", "c.db"))
+    ok("snapshot", "save", saved, public, at=at)
+    ok("backup", "restore", back_up(tmp_path, lone, b"green").destination, restored, public, at="")
+    lone[0].stop()
+    ok("snapshot", "convert", str(database(lone[0])), converted, public, at="")
+    for file in (saved, restored, converted):
+        assert run("snapshot", "verify", file, public).code == 1
+        ok("snapshot", "verify", file, private, at="")
+    ok("snapshot", "convert", str(database(lone[0])), converted, private, "--plain", at="")
+    assert keys_in(Path(converted))[b"color"].value == b"green"
+    assert run("snapshot", "convert", *[str(database(lone[0]))] * 2).code
 
 
 def test_a_backup_gets_a_key_and_later_another(lone: Cluster, tmp_path: Path) -> None:

@@ -226,7 +226,7 @@ def test_a_backup_stands_in_for_compacted_history(start: Start, ctl: Ctl, tmp_pa
         except BackupError:
             return False
 
-    with Background("backup", "run", str(tmp_path / "backup"), at=member.client_url):
+    with Background("backup", "run", str(tmp_path / "backup"), "--plain", at=member.client_url):
         wait_until("there is a snapshot", lambda: is_backed_up(2))
         revision = member.client.put(b"/app/\xff", b"")
         old = contents(member)

@@ -91,7 +91,7 @@ def test_space_says_what_grew_since_a_time(new_cluster: NewCluster, tmp_path: Pa
     """The times come from the member or from a backup, and a compaction makes no difference."""
     member, backup = new_cluster(1).start()[0], str(tmp_path / "backup")
     at, client = member.client_url, member.client
-    with Background("backup", "run", backup, at=at):
+    with Background("backup", "run", backup, "--plain", at=at):
         wait_until("there is a snapshot", lambda: any(Path(backup).rglob("*.db.zst")))
         revisions = [client.put(b"/users/%d" % number, bytes(1000)) for number in range(50)]
         wait_backed_up(backup, revisions[-1])
@@ -108,7 +108,10 @@ def test_space_says_what_grew_since_a_time(new_cluster: NewCluster, tmp_path: Pa
 
 def test_etcd_takes_its_times_from_a_backup(tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
-    with running_etcd(tmp_path) as etcd, Background("backup", "run", backup, at=etcd.client_url):
+    with (
+        running_etcd(tmp_path) as etcd,
+        Background("backup", "run", backup, "--plain", at=etcd.client_url),
+    ):
         at, client = etcd.client_url, etcd.client
         wait_backed_up(backup, 1)
         red = client.put(b"color", b"red")

@@ -128,7 +128,8 @@ class Pods:
 
 @pytest.fixture(params=["", "tls"], ids=["plaintext", "tls"])
 def objects(request: pytest.FixtureRequest, image: str) -> Any:
-    return render(f"image={image}", f"tls.secretName={request.param}", "backup.enabled=true")
+    backup = "backup.enabled=true,backup.plain=true"
+    return render(f"image={image}", f"tls.secretName={request.param}", backup)
 
 
 @pytest.fixture

@@ -171,10 +171,11 @@ def installed(request: pytest.FixtureRequest, kubeadm: Kubeadm) -> Iterator[Rele
         release.follow("openssl")
     printed = release.follow("rollout status")
     assert release.is_applied or "Clients connect to http://esker.default.svc:2379" in printed
-    release.follow("--set backup.enabled=true")
     if release.is_applied:
         (kubeadm.directory / "backup.key").write_text(new_key())
         release.follow("backup.keySecretName")
+    else:
+        release.follow("backup.plain")
     yield release
     release.uninstall()
     kubeadm.shell("kubectl delete secrets --all")

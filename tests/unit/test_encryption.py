@@ -24,6 +24,11 @@ def new_key() -> str:
     return f"# created: 2027-01-09T12:00:00Z\n# public key: {identity.to_public()}\n{identity}\n"
 
 
+def public_key(key: str) -> str:
+    """What `age-keygen -y` prints."""
+    return key.splitlines()[1].removeprefix("# public key: ") + "\n"
+
+
 def key_file(path: Path, *keys: str) -> Keys:
     path.write_text("".join(keys) or new_key())
     return read_keys(str(path))
@@ -50,6 +55,17 @@ def test_the_first_key_encrypts_and_all_decrypt(tmp_path: Path) -> None:
         unpacked(old, packed(both, data))
     with pytest.raises(EncryptionError, match="--key-file"):
         unpacked(Keys(), packed(both, data))
+
+
+def test_public_keys_encrypt_for_each_owner_and_decrypt_nothing(tmp_path: Path) -> None:
+    texts = [new_key(), new_key()]
+    public = key_file(tmp_path / "public", *map(public_key, texts))
+    data = packed(public, b"secret")
+    for text in texts:
+        assert unpacked(key_file(tmp_path / "private", text), data) == b"secret"
+    assert not public.opens(public.current)
+    with pytest.raises(EncryptionError):
+        unpacked(public, data)
 
 
 @pytest.mark.parametrize("kept", [30, 300, 70_000, -1])
@@ -106,11 +122,12 @@ def test_a_key_file_as_people_save_it(tmp_path: Path) -> None:
         (b"", "has no key"),
         (new_key().encode()[:-5], "on line 3"),
         (new_key().encode("utf-16"), "UTF-16"),
-        (b"age1qyqszqgpqyqszqgpqyqszqgp\n", "public key on line 1"),
+        (b"age1qyqszqgpqyqszqgpqyqszqgp\n", "on line 1"),
+        ((public_key(new_key()) + new_key()).encode(), "both"),
         (b"-----BEGIN EC PRIVATE KEY-----\n", "TLS key"),
         (b"age-encryption.org/v1\n-> scrypt", "itself encrypted"),
     ],
-    ids=range(6),
+    ids=range(7),
 )
 def test_an_unusable_key_file(tmp_path: Path, contents: bytes, message: str) -> None:
     (tmp_path / "key").write_bytes(contents)

@@ -57,6 +57,9 @@ spec:
             - --retention={{ $backup.retention }}
             - --listen-metrics=0.0.0.0:2382
             - --listen-restore=0.0.0.0:2383
+            {{- if and $backup.plain (not $backup.keySecretName) }}
+            - --plain
+            {{- end }}
           securityContext: {{- include "esker.containerSecurity" . | nindent 12 }}
           resources: {{ toJson $backup.resources }}
           ports:

@@ -27,6 +27,7 @@ from esker.backup.catalog import (
     SeveralEpochs,
     latest_point,
     latest_restorable,
+    read_generations,
 )
 from esker.backup.continuity import describe_epochs
 from esker.backup.destination import Destination, open_destination
@@ -107,6 +108,7 @@ def backup() -> None:
     "--listen-restore", default="", help="HOST:PORT at which `esker recover` gets snapshots"
 )
 @KEY_FILE
+@click.option("--plain", is_flag=True, help="start a new backup without a key, in the clear")
 @until_interrupted
 def run(
     *,
@@ -116,14 +118,21 @@ def run(
     listen_metrics: str,
     listen_restore: str,
     keys: Keys,
+    plain: bool,
 ) -> None:
     """Ship all changes every second, and snapshots periodically: backup run <destination>.
 
-    If authentication is enabled, or ever will be, pass a --user that has the root role.
+    A new destination needs --key-file or --plain. If authentication is enabled, or ever will be,
+    pass a --user that has the root role.
     """
     destination = open_destination(url, keys)
     if min(snapshot_interval, retention) < 1:
         fail("--snapshot-interval and --retention must be at least 1s", BAD_ARGUMENTS)
+    if keys and plain:
+        fail(f"--plain contradicts the key in {keys.path}. Leave one of them out", BAD_ARGUMENTS)
+    if keys.are_public:
+        problem = "the backup reads its own files, to check each snapshot and to continue"
+        fail(f"{problem}. Give the private key in --key-file", BAD_ARGUMENTS)
     tune_heap()
     client, status = new_client(no_deadline=True), Status()
     if listen_metrics:
@@ -138,7 +147,7 @@ def run(
     threading.Thread(target=_exit_on_error, args=[keeper.run], daemon=True).start()
     signal.signal(signal.SIGTERM, _stop)
     timeout = client.settings.timeout or PROBE_SECONDS
-    Shipper(client.with_options(timeout=timeout), destination, status).run()
+    Shipper(client.with_options(timeout=timeout), destination, status, needs_key=not plain).run()
 
 
 def _stop(*_: object) -> NoReturn:
@@ -363,7 +372,8 @@ def delete(url: str, names: Sequence[str], yes: bool, keys: Keys) -> None:
     if unknown := set(names) - {each.name for each in catalog.generations}:
         fail(f"{url} has no generation {min(unknown)}: see `eskerctl backup list`")
     newest = catalog.generations[-1]
-    if newest.name in names and abs(time.time() - newest.extent.end) < HOLE_SECONDS:
+    ages = (abs(time.time() - file.time) for file in newest.snapshots + newest.changes)
+    if newest.name in names and min(ages) < HOLE_SECONDS:
         fail(f"{newest.name} is in use. Stop `backup run`, and wait {HOLE_SECONDS} seconds")
     doomed = [each for each in catalog.generations if each.name in names]
     kept = [each for each in catalog.generations if each.name not in names]
@@ -375,6 +385,8 @@ def delete(url: str, names: Sequence[str], yes: bool, keys: Keys) -> None:
         confirm("This cannot be undone. Continue?")
     for each in doomed:
         delete_files(catalog.destination, each.snapshots + each.changes)
+    if left := [each.name for each in read_generations(catalog.destination) if each.name in names]:
+        fail(f"{left[0]} has got new files meanwhile. Stop `backup run`, and delete it again")
     lines = [f"Deleted {each.name}." for each in doomed]
     emit(simple=lines, json=lambda: {"deleted": names}, fields=[("deleted", n) for n in names])
 

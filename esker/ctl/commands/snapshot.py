@@ -215,14 +215,18 @@ def restore(
 @snapshot.command("convert")
 @takes("path", "target", error="snapshot convert expects two arguments: a snapshot and a new file")
 @KEY_FILE
-def convert(path: str, target: str, keys: Keys) -> None:
+@PLAIN
+def convert(path: str, target: str, keys: Keys, plain: bool) -> None:
     """Convert a database to etcd's format: snapshot convert <filename> <new filename>.
 
     The file is data.mdb from a stopped member. It lacks the last writes if that member crashed or
-    was lagging.
+    was lagging. With --key-file, the new file is encrypted, so add --plain for etcd.
     """
     source = in_the_clear(path, keys)
+    keys = NO_KEYS if plain else keys
     require_complete(source)
+    if os.path.exists(target) and os.path.samefile(path, target):
+        fail(f"{target} is the file to convert: name a new one", BAD_ARGUMENTS)
     check_digest(source, required=False)
     if is_etcd_file(source) and source != path:
         fail(f"{path} only needs decrypting: `age -d -i KEY_FILE | zstd -d` does that")
@@ -231,11 +235,12 @@ def convert(path: str, target: str, keys: Keys) -> None:
     try:
         with (
             atomic_write(target) as part,
-            encrypting(part, keys) as plain,
+            encrypting(part, keys) as converted,
             TERMINAL.counting("convert", in_bytes=True) as progress,
         ):
-            to_etcd(source, plain, progress.advance)
+            to_etcd(source, converted, progress.advance)
     except (ConversionError, OSError) as error:
         fail(str(error))
-    click.echo(f"Converted {path} to {target}, an etcd snapshot")
+    kind = "an encrypted snapshot, which etcd cannot read" if keys else "an etcd snapshot"
+    click.echo(f"Converted {path} to {target}, {kind}")
     click.echo("It lacks the last writes if its member crashed or was lagging.", err=True)

@@ -141,7 +141,7 @@ def to_etcd(source: str, target: str, advance: Advance) -> None:
 
     Raises ConversionError if `source` is damaged.
     """
-    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         try:
             for piece, left in etcd_snapshot(source):
                 advance(file.write(piece), left)

@@ -479,6 +479,20 @@ def test_only_a_person_deletes_another_epoch(backup: Backup, capsys) -> None:
     assert spans_after_retention(later, 0) == [(100, 100)]
 
 
+def test_a_generation_is_in_use_although_the_clock_has_stepped_back(backup: Backup) -> None:
+    backup.fill()
+    for ahead in (3600, 0):
+        backup.add_changes(60, 60, delay=time.time() + ahead - START - 60)
+    assert run(["backup", "delete", str(backup.path), "-y", "--generation", backup.generation]) == 1
+    assert backup.restored(60) == backup.state(60)
+
+
+def test_a_generation_that_is_written_meanwhile_is_not_deleted(backup: Backup, monkeypatch) -> None:
+    backup.fill()
+    monkeypatch.setattr("esker.ctl.commands.backup.confirm", lambda _: backup.add_changes(60, 70))
+    assert run(["backup", "delete", str(backup.path), "--generation", backup.generation]) == 1
+
+
 def test_a_snapshot_with_a_slow_clock_does_not_expire_recent_files(backup: Backup) -> None:
     backup.fill()
     slow = Backup(backup.path, start=-5000)

@@ -1,4 +1,4 @@
-"""What `backup run` does when it cannot read the backup, or cannot use an endpoint."""
+"""What `backup run` does when the backup's files, an endpoint or its clock fail."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from esker.backup.catalog import Catalog
 from esker.backup.destination import Directory
 from esker.backup.errors import BackupError, DestinationError
 from esker.backup.files import epoch_of
-from esker.backup.keeper import COMPARISON_ATTEMPTS, Keeper
+from esker.backup.keeper import COMPARISON_ATTEMPTS, Keeper, delete_expired
 from esker.backup.live_keys import LiveKeys, side_by_side
 from esker.backup.shipper import Shipper
 from esker.backup.status import Source, Status
@@ -39,8 +40,9 @@ from esker.client import (
     UnsupportedForLearner,
 )
 from esker.client.transport.codec import decode
+from esker.node.api.timeline import Timeline
 from esker.protocol.messages import ResponseHeader
-from tests.unit.ctl.test_backup import Backup, flip_a_bit
+from tests.unit.ctl.test_backup import START, Backup, at, flip_a_bit
 
 LEARNER, DOWN, PROXY = UnsupportedForLearner("learner"), Unavailable("down"), Unimplemented("404")
 PASSWORD = AuthenticationFailed("wrong password")
@@ -249,3 +251,61 @@ ctypes.CDLL(None).malloc_stats()
 def test_threads_get_no_heap_of_their_own() -> None:
     done = subprocess.run([sys.executable, "-c", IN_A_THREAD], capture_output=True, check=True)
     assert done.stderr.count(b"Arena") == 1
+
+
+# -- the backup's clock
+
+
+def ship(backup: Backup, rounds: list[tuple[float, float, int]], monkeypatch) -> None:
+    """Continue a backup. A round has the seconds that have passed, the clock's error, and the
+    cluster's revision.
+    """
+    clock = Mock(monotonic=Mock(return_value=0), time=Mock(return_value=START + rounds[0][1]))
+    monkeypatch.setattr("esker.backup.shipper.time", clock)
+    shipper, chain = new_shipper(backup, Cluster(a=[])), None
+    for seconds, error, revision in rounds:
+        clock.monotonic.return_value = seconds
+        clock.time.return_value = START + seconds + error
+        chain = chain or shipper._resume(Catalog.read(str(backup.path)).generations[-1])
+        assert chain
+        pending = chain.pending
+        pending.changes = [backup.change(each + 1) for each in range(pending.last, revision)]
+        pending.last = revision
+        shipper._seal(chain, revision, clock.time())
+        shipper._upload()
+
+
+@pytest.mark.parametrize("step", [3, 15, 3600])
+@pytest.mark.parametrize("written_at", [68, 69, 85])
+def test_a_clock_that_steps_back_while_the_cluster_is_idle(
+    backup: Backup, step: int, written_at: int, monkeypatch
+) -> None:
+    backup.fill()
+    rounds = [(n, -step * (n >= 68), 60 + (n >= written_at)) for n in range(61, 110)]
+    ship(backup, rounds, monkeypatch)
+    catalog = Catalog.read(str(backup.path))
+    for seconds in range(61, 68):
+        assert catalog.locate(at(seconds)).revision == 60
+        assert Timeline(catalog.times()).at(START + seconds)[1] == 60
+    if step < 20:
+        assert catalog.locate(at(100 - step - 5)).revision == 61
+
+
+def test_a_clock_that_steps_back_during_a_restart(backup: Backup, monkeypatch) -> None:
+    backup.fill()
+    ship(backup, [(n, -15, n) for n in range(70, 100)], monkeypatch)
+    assert Catalog.read(str(backup.path)).locate(at(65)).revision == 60
+
+
+@pytest.mark.parametrize("has_anchor", [False, True])
+def test_an_idle_backup_continues_after_its_changes_have_expired(
+    backup: Backup, has_anchor: bool, monkeypatch
+) -> None:
+    monkeypatch.setattr("esker.backup.shipper.find_discontinuity", Mock(return_value=""))
+    backup.add_changes(60, 60, delay=-5, anchor=b"anchor" if has_anchor else None)
+    backup.add_snapshot(60)
+    delete_expired(Directory(str(backup.path)), backup.generation, START + 100)
+    shipper = new_shipper(backup, Cluster(a=[]))
+    with pytest.raises(Watching):
+        shipper.run()
+    assert shipper._chain and shipper._chain.generation == backup.generation
