@@ -131,8 +131,6 @@ class Backlog:
                 self.note_due(layout.parse_later(key)[0] / 1e9)
             elif key.startswith(layout.live) and not is_put:
                 self._orphans_at = -inf
-            elif key.startswith(layout.old_job if is_put else layout.old_lock):
-                self._old_at = -inf
 
     def note_due(self, unix_time: float) -> None:
         self._due = min(self._due, unix_time)
@@ -219,10 +217,7 @@ class Backlog:
         pairs, old_places = pairs[: len(jobs)], old_places[: len(jobs)]
         if jobs:
             await self._kv.txn(
-                when=[
-                    *(op.mod_revision(pair.key) == pair.mod_revision for pair in pairs),
-                    *(op.missing(layout.old_lock + place) for place in old_places),
-                ],
+                when=[op.mod_revision(pair.key) == pair.mod_revision for pair in pairs],
                 then=[
                     *map(layout.put_ready, jobs),
                     *(op.delete(pair.key) for pair in pairs),

@@ -16,7 +16,7 @@ A *place* is the priority, the time of the put, the form of the value, a colon a
 Times are hexadecimal nanoseconds of Unix time.
 
 Release 0.3 stored `mail/job:TIME:ID`, with a `lock:` and an `attempts:` key beside it. Consumers
-move such a job to `ready:` once it has no lock.
+move such a job to `ready:` once it has no lock, whose lease may be the delay of a retry.
 """
 
 from __future__ import annotations
