@@ -6,5 +6,5 @@ One number covers everything that members exchange: messages, calls, log entries
 
 PROTOCOL_VERSION = 6
 """The newest version that this build speaks."""
-OLDEST_PEER_VERSION = 4
+OLDEST_PEER_VERSION = 5
 """The oldest version that a peer may speak. It must include the previous release."""

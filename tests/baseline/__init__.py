@@ -55,6 +55,30 @@ have a TTL of a day:
 7ac66e31-states has some of the states above. There, `recovered` is from `esker recover`, and has no
 `n3-before`.
 
+40906767 is 0.4.0, although it reports 0.3.0. It has the users, the counter, the locks, the election
+and the schedule of 7ac66e31, with the same clock and TTLs, and a quota in all places. Besides:
+
+    backup.key     opens `backup/` and `encrypted.db`, which is a second snapshot
+    audit.log      the member's
+    embedded/      from `esker.serve`: `color`, a job, and the keys `short` and `long`, whose TTLs
+                   are 30 seconds and 63 years
+    django/        the `data/` of a member with the tasks of `tests/django/project`, and their IDs
+                   by state in `ids.json`. The worker of `running` was killed, `retrying` has failed
+                   once, and `deferred` is due in 2200. The schedule `yearly` has had no tick
+
+    session     a key with a TTL
+    web/1       a presence
+    cron        also has the cron schedule `weekly`, which has had no tick
+    mail        `urgent`, `fresh` and `unnamed` are ready, and `delayed` is due in 2200. `retried`
+                has failed twice and is due, `failed` waits until 2052, and `dead` is a dead letter
+    batch       one run, in which `done` has succeeded, `stopped` has failed, and `running` has
+                neither. The job `follower` has the ID of `running`, and waits for it
+    video       `crashed` has lost a worker, and runs again
+    quiet       has only an idle worker
+
+40906767-states has most of the states above. `recovered` is as in 7ac66e31, and the n3 of `damaged`
+has a flipped bit in its database.
+
 The expected values are those that the builds reported themselves.
 """
 
@@ -63,9 +87,9 @@ from __future__ import annotations
 import tarfile
 from pathlib import Path
 
-COMMIT = "7ac66e314f0e39d85a1d14fe3afb44552cf16f42"
+COMMIT = "409067674bb50389480147f4a7efb32d6c60832c"
 """The baseline: the last release, whose members must work beside this build's."""
-PROTOCOL_VERSION = 4
+PROTOCOL_VERSION = 5
 """The baseline's."""
 
 PEER_PORTS = (22391, 22392, 22393)
@@ -119,6 +143,13 @@ OF_7AC66E31 = {
     "keys": 24,
     # hash, compacted revision, revision
     "hash": (1384145958, 3, 29),
+    "quota": 64 << 20,
+}
+
+OF_40906767 = {
+    "keys": 42,
+    # hash, compacted revision, revision
+    "hash": (2709374981, 3, 57),
     "quota": 64 << 20,
 }
 

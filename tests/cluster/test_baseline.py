@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import shutil
+import subprocess
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -10,29 +12,32 @@ from pathlib import Path
 import pytest
 
 import esker
+from esker.backup.catalog import Catalog
 from esker.bbolt.reader import BboltFile
 from esker.client import BlockingClient, LockBusy, QueueEmpty, Rejected
 from esker.process.launcher import initial_cluster
 from tests import baseline
 from tests.cluster import eskerctl
+from tests.cluster.backups import new_backup
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import ROOT, Member, wait_until
 from tests.cluster.operating import restore
+from tests.docs.pages import steps
 
 SOURCES = pytest.mark.parametrize(
     "source", [pytest.param("data", marks=pytest.mark.gate), "snapshot.db", "backup"]
 )
 
 
-def start_from(member: Member, path: Path) -> None:
+def start_from(member: Member, path: Path, *key: str) -> None:
     if path.name == "backup":
         backup, path = path, path.with_name("latest.db")
-        eskerctl.ok("backup", "restore", str(backup), str(path), "--bump-revision=0", at="")
+        eskerctl.ok("backup", "restore", str(backup), str(path), "--bump-revision=0", *key, at="")
     if path.is_dir():
         shutil.copytree(path, member.data_dir)
     else:
-        restore(member, path, member, options=["--bump-revision=0"])
+        restore(member, path, member, options=["--bump-revision=0", *key])
     member.start()
 
 
@@ -170,16 +175,17 @@ def check_claims(kv: BlockingClient, client: Client) -> None:
     assert leader is not None and leader.value == b"web-1"
 
 
-def check_queue(kv: BlockingClient, client: Client) -> None:
-    def drain(name: str) -> list[tuple[str, bytes, int]]:
-        taken = []
-        with suppress(QueueEmpty):
-            while True:
-                with kv.queue(name).take(wait=0) as job:
-                    taken.append((job.id, job.value, job.attempt))
-        return taken
+def take_all(kv: BlockingClient, queue: str) -> list[tuple[str, bytes, int]]:
+    taken = []
+    with suppress(QueueEmpty):
+        while True:
+            with kv.queue(queue).take(wait=0) as job:
+                taken.append((job.id, job.value, job.attempt))
+    return taken
 
-    jobs = kv.queue("mail")
+
+def check_queue(kv: BlockingClient, client: Client) -> None:
+    drain, jobs = partial(take_all, kv), kv.queue("mail")
     assert not jobs.put("a duplicate", id="fresh")
     jobs.put("new", id="new")
     assert (jobs.count(), jobs.dead.count()) == (5, 1)
@@ -198,3 +204,113 @@ def check_schedule(kv: BlockingClient) -> None:
         tick = next(iter(lock.ticks("nightly", every=86400, offset=3 * 3600, missed="all")))
         assert tick.id == "nightly@2023-11-15T03:00:00+00:00"
         tick.commit()
+
+
+@pytest.mark.parametrize(
+    "source",
+    [pytest.param("data", marks=pytest.mark.gate), "snapshot.db", "encrypted.db", "backup"],
+)
+def test_the_files_of_40906767(new_cluster: NewCluster, tmp_path: Path, source: str) -> None:
+    baseline.unpack("40906767", tmp_path)
+    (member,), expected = new_cluster(1), baseline.OF_40906767
+    start_from(member, tmp_path / source, f"--key-file={tmp_path / 'backup.key'}")
+    member.wait_healthy()
+    client = member.client
+    log_in(client, "ann")
+    with pytest.raises(ApiError, match="permission denied"):
+        client.get(b"calls")
+    log_in(client, "root")
+    assert len(list(client.everything())) == expected["keys"]
+    assert client.hash_kv() == expected["hash"]
+    assert int(client.status()["dbSizeQuota"]) == expected["quota"]
+    (limit,) = client.call("maintenance/quota/prefix", {})["prefixes"]
+    assert (limit["prefix"], limit["max_keys"]) == (b64(b"mail/ready:"), "100")
+
+    with esker.connect_blocking(member.client_url, user="root", password="secret-of-root") as kv:
+        assert kv.add("calls", 1) == 8
+        for key in (b"session", b"web/1"):
+            revoke_first(client, key)
+            assert kv.get(key) is None
+        check_claims(kv, client)
+        check_waiting_jobs(kv)
+        check_running_jobs(kv, client)
+        check_schedule(kv)
+        with kv.lock("cron") as lock:
+            ticks = lock.ticks("weekly", cron="30 4 * * 1", tz="Europe/Berlin", missed="all")
+            assert next(iter(ticks)).id == "weekly@2023-11-20T03:30:00+00:00"
+
+
+def check_waiting_jobs(kv: BlockingClient) -> None:
+    mail = kv.queue("mail")
+    assert {job.value: (job.state, job.attempts) for job in mail.list()} == {
+        b"urgent": ("ready", 0),
+        b"fresh": ("ready", 0),
+        b"unnamed": ("ready", 0),
+        b"retried": ("ready", 2),
+        b"failed": ("delayed", 1),
+        b"delayed": ("delayed", 0),
+        b"dead": ("dead", 1),
+    }
+    assert all("no such address" in job.error for job in mail.list() if job.attempts)
+    assert not mail.put("a duplicate", id="fresh")
+    first, *others = (job[1:] for job in take_all(kv, "mail"))
+    assert first == (b"urgent", 1)
+    assert sorted(others) == [(b"fresh", 1), (b"retried", 3), (b"unnamed", 1)]
+    for name, attempt in (("failed", 2), ("delayed", 1), ("dead", 1)):
+        assert mail.retry(name)
+        assert take_all(kv, "mail") == [(name, name.encode(), attempt)]
+    assert take_all(kv, "exports") == [("nightly@2023-11-14T03:00:00+00:00", b"everything", 1)]
+
+
+def check_running_jobs(kv: BlockingClient, client: Client) -> None:
+    assert {job.value: job.state for job in kv.queue("batch").list()} == {
+        b"running": "running",
+        b"follower": "delayed",
+        b"stopped": "delayed",
+    }
+    for queue, expected in (
+        ("batch", [("running", b"running", 2), ("running", b"follower", 1)]),
+        ("video", [("crashed", b"crashed", 3)]),
+    ):
+        assert not take_all(kv, queue)
+        revoke_first(client, f"{queue}/live:".encode())
+        for each in expected:
+            with kv.queue(queue).take(wait=30) as job:
+                assert (job.id, job.value, job.attempt) == each
+    kv.queue("quiet").put("new", id="new")
+    assert take_all(kv, "quiet") == [("new", b"new", 1)]
+
+
+def test_the_backup_of_40906767_is_continued(new_cluster: NewCluster, tmp_path: Path) -> None:
+    baseline.unpack("40906767", tmp_path)
+    (member,) = cluster = new_cluster(1)
+    start_from(member, tmp_path / "data")
+    member.wait_healthy()
+    log_in(member.client, "root")
+    flags = f"--key-file={tmp_path / 'backup.key'}", "--user=root:secret-of-root"
+    with new_backup(tmp_path, cluster, *flags) as backup:
+        backup.wait_for(member.client.put(b"color", b"blue"))
+        eskerctl.ok("backup", "verify", backup.destination, *flags, at=member.client_url)
+    assert len(Catalog.read(backup.destination).generations) == 1
+
+
+def test_the_embedded_member_of_40906767(tmp_path: Path) -> None:
+    baseline.unpack("40906767", tmp_path, only="embedded")
+    with esker.serve(tmp_path / "embedded") as member, member.connect_blocking() as kv:
+        wait_until("the short lease has expired", lambda: kv.get("short") is None, 60)
+        assert [pair.key for pair in kv.range("a", "m")] == [b"color", b"long"]
+        assert take_all(kv, "mail") == [("fresh", b"fresh", 1)]
+
+
+@pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")
+def test_the_audit_log_of_40906767_is_continued(new_cluster: NewCluster, tmp_path: Path) -> None:
+    """The manual's filter finds the lines of both releases."""
+    baseline.unpack("40906767", tmp_path, only="audit.log")
+    (member,) = new_cluster(1, audit_log=tmp_path / "audit.log").start()
+    member.client.put(b"deleted", b"again")
+    assert member.stop() == 0
+    (script,) = (s.text for s in steps(ROOT / "docs/audit-log.md") if s.output == "key.jq")
+    command = ["jq", "-cR", "--arg", "key", "deleted", script, tmp_path / "audit.log"]
+    lines = map(json.loads, subprocess.check_output(command).splitlines())
+    found = [(line["method"], line["revision"]) for line in lines]
+    assert found == [("KV/Put", 4), ("KV/DeleteRange", 5), ("KV/Put", 2)]

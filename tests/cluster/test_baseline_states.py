@@ -65,6 +65,11 @@ STATES_BY_COMMIT = {
         "repaired": State(),
         "adopted": State(),
     },
+    "40906767": {
+        name: State() if name == "recovered" else state
+        for name, state in STATES.items()
+        if name not in ("forced-early", "restore-pending", "gave-way", "restoring")
+    },
 }
 
 
