@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import Context
 from math import inf
 from typing import cast
-from weakref import WeakSet
+from weakref import WeakValueDictionary
 
 from esker.client.errors import InvalidSettings, Unreachable, ambiguous
 from esker.client.runtime.forks import Home
@@ -334,7 +334,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        _connections.add(self)
+        _connections[id(self)] = self
         with suppress(OSError):  # The server may have closed the connection already.
             # An idle connection must not be pinged, but firewalls forget a silent one.
             sock = transport.get_extra_info("socket")
@@ -412,13 +412,14 @@ class Connection(asyncio.BufferedProtocol):
         self.retire()
 
 
-_connections: WeakSet[Connection] = WeakSet()
+_connections: WeakValueDictionary[int, Connection] = WeakValueDictionary()
 
 
 def _close_inherited_sockets() -> None:
     """A child's copy of a socket would keep the connection open after its parent has died."""
-    for connection in list(_connections):
-        if connection.home.is_inherited:
+    # Unlike iterating, `valuerefs` is atomic, so other threads may connect meanwhile.
+    for reference in _connections.valuerefs():
+        if (connection := reference()) and connection.home.is_inherited:
             connection.disown()
 
 

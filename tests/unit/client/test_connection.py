@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
+from unittest.mock import Mock
 
 import pytest
 from h2.config import H2Configuration
@@ -15,6 +17,7 @@ from hpack import Encoder
 
 from esker import client
 from esker.client import Settings, connect
+from esker.client.transport.connection import Connection
 from esker.client.transport.tls import describe_failure
 from esker.protocol.http2.frames import ErrorCode, go_away
 
@@ -166,3 +169,23 @@ def test_windows_errors_keep_their_meaning() -> None:
     refused.winerror, unreachable.winerror = 1225, 1231
     assert describe_failure(refused) == "Connection refused"
     assert describe_failure(unreachable) == "The network location cannot be reached"
+
+
+async def test_other_threads_connect_during_a_dial() -> None:
+    """The profiler's hook stands for a switch of threads at each of the dial's first calls."""
+    others: list[Connection] = []
+
+    def connect_another(*_: object) -> None:
+        if len(others) < 50:
+            others.append(Connection(endpoint, Settings().address_of(endpoint), Settings(), 10))
+            others[-1].connection_made(Mock())
+
+    async with serving(lambda *_: None) as endpoint:
+        sys.setprofile(connect_another)
+        try:
+            dialed = await Connection.dial(endpoint, Settings(), 10)
+        finally:
+            sys.setprofile(None)
+        assert not dialed.failure
+        for each in (dialed, *others):
+            each.close("done")
