@@ -50,6 +50,7 @@ from esker.node.net.tls import peer_dialer
 from esker.node.runtime import logs
 from esker.node.runtime.callbacks import wait_until_true
 from esker.raft.net.discovery import Discovery
+from esker.scratch import deleted_afterwards
 
 CONNECT_SECONDS = 5.0
 DNS_PAUSES = [5.0] * 9
@@ -262,13 +263,12 @@ async def _local_file(
     """
     stage, path = Path(staged_paths(config, str(origin))[0]), snapshot
     downloaded, plain = stage / "downloaded.db", stage / "snapshot.db"
-    if snapshot.startswith(("http://", "https://")):
-        await download(config, snapshot, path := str(downloaded))
-    if await asyncio.to_thread(_decrypt, path, plain, keys, snapshot):
-        path = str(plain)
-    yield path
-    for copy in (downloaded, plain):
-        copy.unlink(missing_ok=True)
+    with deleted_afterwards(downloaded), deleted_afterwards(plain):
+        if snapshot.startswith(("http://", "https://")):
+            await download(config, snapshot, path := str(downloaded))
+        if await asyncio.to_thread(_decrypt, path, plain, keys, snapshot):
+            path = str(plain)
+        yield path
 
 
 def _decrypt(path: str, plain: Path, keys: Keys, name: str) -> bool:
