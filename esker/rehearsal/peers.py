@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 
 from esker.node.config.settings import NodeConfig
 from esker.node.files.etcd_files.directory import EtcdDirectory
+from esker.node.identity.advice import advise
 from esker.node.identity.decide import ELECTION_SECONDS, Row, decide
 from esker.node.identity.description import Waiting
 from esker.node.identity.directory import etcd_files
@@ -17,6 +18,7 @@ from esker.node.net.peer_sockets import peer_sockets
 from esker.node.net.tls import client_listener, peer_dialer, peer_listener
 from esker.node.runtime.logs import reason
 from esker.raft.net.sockets import PeerUrl, Sockets
+from esker.raft.wal.disk import OsDisk
 
 PROBE_SECONDS = 5.0
 
@@ -50,6 +52,9 @@ def check_certificates(config: NodeConfig, peer_urls: list[str]) -> dict[str, fl
 
 def obstacles(config: NodeConfig, found: EtcdDirectory) -> Iterator[str]:
     """Yield what would keep this member from switching, if every peer that responds ran esker."""
+    if config.force_new_cluster:
+        effect = "drop the other members" if len(found.members) > 1 else "bump the revision"
+        yield f"--force-new-cluster is set, so esker would {effect}. Remove that flag"
     failures = asyncio.run(_probe_all(config, found))
     reports = [
         Report(Waiting(cluster=found.cluster, member=each.ID, etcd=found.progress), url)
@@ -59,12 +64,9 @@ def obstacles(config: NodeConfig, found: EtcdDirectory) -> Iterator[str]:
     ]
     own_urls = [url for each in found.members if found.member == each.ID for url in each.peerURLs]
     heard = Heard(reports, ELECTION_SECONDS, was_reached=not all(map(failures.get, own_urls)))
-    decision = decide(
-        Flags.of(config)._replace(force=config.force_new_cluster), etcd_files(found), heard
-    )
-    if config.force_new_cluster and len(found.members) > 1:
-        yield "--force-new-cluster is set, so esker would drop the other members. Remove that flag"
-    elif decision.row is Row.MISSING_PEERS:
+    facts = Flags.of(config), etcd_files(found), heard
+    decision = decide(*facts)
+    if decision.row is Row.MISSING_PEERS:
         for name, urls in decision.peers.items():
             why = "; ".join(f"{url}: {failures[url]}" for url in sorted(urls))
             yield (
@@ -72,7 +74,8 @@ def obstacles(config: NodeConfig, found: EtcdDirectory) -> Iterator[str]:
                 " it. Start it, correct that URL with `etcdctl member update`, or remove it"
             )
     elif decision.row not in (Row.NEW, Row.OTHER_FOUNDER):
-        yield "--force-new-cluster is set, so esker would bump the revision. Remove that flag"
+        advice = advise(config, OsDisk(), facts, decision, failures)
+        yield f"esker would be {advice.reason}. {advice.text}"
 
 
 async def _probe_all(config: NodeConfig, found: EtcdDirectory) -> dict[str, str]:
