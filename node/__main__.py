@@ -81,7 +81,8 @@ def main() -> None:
         config = load(arguments, os.environ)
         hit = read_failpoints(os.environ)
     except ConfigError as error:
-        print("\n".join(f"esker: {message}" for message in error.errors), file=sys.stderr)
+        for message in (*error.errors, *error.notes):
+            print(f"esker: {message}", file=sys.stderr)
         sys.exit(2)
     except UnknownFailpoint as error:
         print(f"esker: {error}", file=sys.stderr)

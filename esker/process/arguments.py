@@ -7,10 +7,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from esker.node.config import values
-from esker.protocol.unix_sockets import url_in
+from esker.protocol.unix_sockets import NO_PEER_URL, url_in
 
-NO_PEER_URL = "http://127.0.0.1:0"
-"""What a member without a peer port advertises. Nothing can listen there."""
 _OWN_FLAGS = ("config-file", "log-format", "log-outputs")
 _WILDCARDS = ("0.0.0.0", "::")
 _LISTENERS = ("listen-peer-urls", "listen-client-urls", "listen-client-http-urls")
@@ -46,8 +44,8 @@ def check_closed(flags: Mapping[str, str]) -> None:
 
 def _peer_flags(name: str, peers: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
     if not peers:
-        listen = given.get("listen-peer-urls", "")
-        return {"listen-peer-urls": listen, "initial-advertise-peer-urls": listen or NO_PEER_URL}
+        listen = given.get("listen-peer-urls") or NO_PEER_URL
+        return {"listen-peer-urls": listen, "initial-advertise-peer-urls": listen}
     if not isinstance(peers, Mapping):
         raise ValueError('`peers` must map names to addresses, as in {"a": "10.0.0.1:2380"}')
     if name not in peers:

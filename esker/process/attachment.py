@@ -24,9 +24,9 @@ from weakref import WeakSet
 from esker.node.runtime import interpreter
 from esker.node.runtime.logs import LEVELS
 from esker.process import launcher, supervisor
-from esker.process.control import CONTROL, Launch, State, known_fields, line_of, make_folder
+from esker.process.control import Launch, State, known_fields, line_of, make_folder
 from esker.protocol import secret
-from esker.protocol.unix_sockets import SERVE_FOLDER, short_path
+from esker.protocol.unix_sockets import CONTROL, SERVE_FOLDER, short_path
 
 log = logging.getLogger("esker.serve")
 

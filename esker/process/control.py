@@ -1,7 +1,8 @@
 """What programs and their supervisor say on the control socket, in lines of JSON.
 
 A program sends one `Launch`, or `null` if it only asks. It then receives `{"state": State}`, at
-once and after every change. The oldest program also gets `{"log": [level, text]}`.
+once and after every change. The oldest program also gets `{"log": [level, text]}`. The reply to
+`null` also has the member's `"launch"`, from which `esker recover` takes its settings.
 
 The two sides may be of different releases, so both ignore the fields that they do not know.
 """
@@ -15,8 +16,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from esker.protocol.unix_sockets import SERVE_FOLDER
-
-CONTROL = "control"
 
 
 class Launch(NamedTuple):

@@ -30,10 +30,10 @@ from pathlib import Path
 from subprocess import PIPE
 from typing import IO
 
-from esker.process.control import CONTROL, Launch, State, known_fields, line_of, make_folder
+from esker.process.control import Launch, State, known_fields, line_of, make_folder
 from esker.process.launcher import READ_BYTES, STOP_SECONDS, Lines, MemberProcess
 from esker.process.restarts import BACKOFF_RESET_SECONDS, RestartLoop, describe_end
-from esker.protocol.unix_sockets import CLIENTS, SERVE_FOLDER, short_path
+from esker.protocol.unix_sockets import CLIENTS, CONTROL, PEERS, SERVE_FOLDER, short_path
 
 BACKLOG_BYTES_MAX = 1 << 20
 """Log lines are dropped for a program that is this far behind."""
@@ -130,7 +130,7 @@ class Supervisor:
             self._kill_if_late()
         self._member.kill()
         if self._control_inode() == control:  # A socket would keep tools from copying the folder.
-            for name in (CONTROL, CLIENTS):
+            for name in (CLIENTS, CONTROL, PEERS):
                 (self._data_dir / SERVE_FOLDER / name).unlink(missing_ok=True)
 
     def _control_inode(self) -> int:
@@ -280,14 +280,17 @@ class Supervisor:
         return True
 
     def _welcome(self, program: _Program, message: dict[str, object] | None) -> None:
-        if message is not None:
-            launch, newest = Launch(**known_fields(Launch, message)), self._newest
-            name, theirs = launch.flags["name"], newest.flags["name"] if newest else _UNNAMED
-            if theirs not in (name, _UNNAMED):
-                program.refuse(f"another program serves it as {theirs!r}, and not as {name!r}")
-                return
-            program.launch = launch
-            self._follow_newest()
+        newest = self._newest
+        if message is None:
+            program.send({"state": self._state._asdict(), "launch": newest and newest._asdict()})
+            return
+        launch = Launch(**known_fields(Launch, message))
+        name, theirs = launch.flags["name"], newest.flags["name"] if newest else _UNNAMED
+        if theirs not in (name, _UNNAMED):
+            program.refuse(f"another program serves it as {theirs!r}, and not as {name!r}")
+            return
+        program.launch = launch
+        self._follow_newest()
         program.send({"state": self._state._asdict()})
 
     def _publish(self, state: State) -> None:

@@ -6,7 +6,11 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-SERVE_FOLDER, CLIENTS = "serve", "clients"
+SERVE_FOLDER = "serve"
+CLIENTS, CONTROL, PEERS = "clients", "control", "peers"
+"""The sockets in that folder."""
+NO_PEER_URL = "http://127.0.0.1:0"
+"""The peer URL of an embedded member without a peer port. It stands for the socket PEERS."""
 PATH_BYTES_MAX = 103
 """What `bind` and `connect` accept on macOS. Linux has four more."""
 

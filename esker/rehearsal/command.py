@@ -8,7 +8,7 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import click
 
@@ -27,7 +27,7 @@ from esker.node.runtime.logs import reason
 from esker.objects.units import human_bytes, human_duration
 from esker.rehearsal.checks import Forecast, Rehearsal
 from esker.rehearsal.live import CannotRehearse
-from esker.rehearsal.verdicts import FAILED, Verdict
+from esker.rehearsal.verdicts import FAILED, NOTE, Verdict
 from esker.scratch import scratch_directory
 from esker.snapshots.errors import SnapshotError
 
@@ -82,7 +82,9 @@ def _rehearse(flags: Sequence[str], env_file: str, login: dict[str, str]) -> int
     try:
         config = load_beside(flags, env_file)
     except ConfigError as error:
-        return _report((Verdict("flags", FAILED, text) for text in error.errors), "This member")
+        verdicts = [Verdict("flags", FAILED, text) for text in error.errors]
+        verdicts += [Verdict("flags", NOTE, text) for text in error.notes]
+        return _report(verdicts, "This member")
     if config.secrets:
         raise CannotRehearse("etcd cannot use a secret. Add it after the switch")
     parent = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp is often in memory, which etcd needs.
@@ -124,7 +126,7 @@ def _connect(
     )
 
 
-def _report(verdicts: Iterator[Verdict], name: str) -> int:
+def _report(verdicts: Iterable[Verdict], name: str) -> int:
     status = READY
     for verdict in verdicts:
         click.echo(": ".join(verdict))

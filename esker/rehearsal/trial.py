@@ -17,10 +17,9 @@ from esker.node.files.etcd_files.convert import open_etcd_file
 from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory
 from esker.node.runtime.failpoint import ignore
 from esker.node.storage.adoption import Adoption
-from esker.process.arguments import NO_PEER_URL
 from esker.process.launcher import MemberProcess, as_flags, child_environment
 from esker.protocol.messages import Member
-from esker.protocol.unix_sockets import SERVE_FOLDER, url_in
+from esker.protocol.unix_sockets import NO_PEER_URL, SERVE_FOLDER, url_in
 from esker.raft.wal.disk import OsDisk
 from esker.snapshots.reporter import Reporter
 

@@ -22,11 +22,14 @@ from esker.protocol.secret import find_secrets
 
 
 class ConfigError(Exception):
-    """The configuration is invalid. `errors` has one message per problem."""
+    """The configuration is invalid. `errors` has one message per problem, and `notes` one per
+    setting that was ignored, which may be the cause.
+    """
 
-    def __init__(self, errors: Sequence[str]) -> None:
-        super().__init__("\n".join(errors))
+    def __init__(self, errors: Sequence[str], notes: Sequence[str] = ()) -> None:
+        super().__init__("\n".join([*errors, *notes]))
         self.errors = list(errors)
+        self.notes = list(notes)
 
 
 def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig:
@@ -83,7 +86,7 @@ def _build(raw: RawSettings, environment: Mapping[str, str]) -> NodeConfig:
     ]
     notes, unsupported = _check_unused(raw, has_data=config.has_data)
     if errors := [*raw.errors, *raw.unparsable.values(), *unsupported, *conflicts]:
-        raise ConfigError(errors)
+        raise ConfigError(errors, raw.notes)
     return replace(config, notes=(*raw.notes, *find_warnings(config), *notes))
 
 

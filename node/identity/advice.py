@@ -6,13 +6,14 @@ command that works as printed.
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Mapping
 from typing import NamedTuple
 
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import CHECK_VOLUMES, Directories
-from esker.node.identity.decide import Decision, Row, has_data
+from esker.node.identity.decide import Decision, Row, concerns, has_data
 from esker.node.identity.description import RunningEtcd, State, Urls, Waiting, is_damaged
 from esker.node.identity.facts import Cause, Condition, Files, Flags, Heard
 from esker.node.storage.damage import move_away_command
@@ -42,6 +43,10 @@ class Advice(NamedTuple):
         return f"{self.damage}. {self.text}" if self.damage else self.text
 
 
+_RECOVERY_PATHS = (
+    *("wal-dir", "secret-file", "peer-cert-file", "peer-key-file", "peer-trusted-ca-file"),
+    *("peer-client-cert-file", "peer-client-key-file"),
+)
 _ADD = "(once it runs, let it vote with member promote)"
 _NOT_REPAIRED = Advice(
     "a repair",
@@ -55,7 +60,7 @@ _ADVICE = {
     Row.FORCE_REFUSED: Advice(
         "",
         "--force-new-cluster is set, but {obstacle}. The files are untouched. Restart this member"
-        " without the flag. If you do mean this one, stop the others first",
+        " without the flag{to_insist}",
     ),
     Row.MISSING_VOTERS: Advice(
         "the other members",
@@ -82,8 +87,8 @@ _ADVICE = {
     Row.NOT_A_FOUNDER: Advice(
         "its cluster",
         "{unborn}, and no cluster responds{peer_urls}. {check} Start the members that have the"
-        " data, or run `esker recover --snapshot FILE`. To start a new, EMPTY cluster, restart this"
-        " member with --initial-cluster and --initial-cluster-state=new",
+        " data, or run `{restore}`. To start a new, EMPTY cluster, restart"
+        " this member{to_found}",
     ),
     Row.MISSING_PEERS: Advice(
         "the other initial members",
@@ -135,8 +140,7 @@ _SEALED = {
 }
 _WAYS_OUT = (
     " {data_dir} may hold the only copy of some writes, so this member stays down. To give them up"
-    " and rejoin, {give_up}. To keep this history instead, run `esker recover` here, and name the"
-    " other members in --lost"
+    " and rejoin, {give_up}. To keep this history instead, run `{keep}`"
 )
 
 
@@ -163,8 +167,10 @@ def advise(
     move, is_empty = f"`{move_away_command(disk, config)}`", files.condition is Condition.EMPTY
     join = _how_to_join(flags, home, decision.row, "" if is_empty else move)
     obstacle = "another member still runs etcd"
+    to_insist = ". If you do mean this one, stop the others first"
     if not has_data(files.state):
         obstacle = "this member was removed from its cluster, or has no copy of its data yet"
+        to_insist = ""
     elif home or seat:
         obstacle = (
             f"{_member(seat)} has more recent data" if seat else f"{name_of(home)} is running"
@@ -194,11 +200,15 @@ def advise(
         missing="; ".join(_why_missing(facts, *peer, failures) for peer in decision.peers.items()),
         founder=", ".join(decision.peers) or "a voter",
         obstacle=obstacle,
+        to_insist=to_insist,
+        to_found=_flags_to_found(config),
+        restore=_recover_command(config, "--snapshot", "FILE"),
+        keep=_recover_command(config, *_others_lost(flags, files, heard)),
         not_repaired=not_repaired,
         join=join,
-        give_up=_how_to_give_up(flags, files, heard) or join,
+        give_up=_how_to_give_up(config, flags, files, heard) or join,
         move=move,
-        recover=_how_to_recover(flags, files, heard),
+        recover=_how_to_recover(config, files, heard),
         without_etcd_peer=_without_etcd_peer(files.state, heard),
     )
     has_salvage = has_damage and "{finding}" in advice.text
@@ -212,19 +222,67 @@ _UNBORN = {
 }
 
 
-def _how_to_recover(flags: Flags, files: Files, heard: Heard) -> str:
+def _recover_command(config: NodeConfig, *options: str) -> str:
+    """`esker recover` with the settings that it needs beside this member."""
+    words = ["esker", "recover", *options, f"--data-dir={os.path.abspath(config.data_dir)}"]
+    if config.is_embedded:
+        return shlex.join(words)
+    words += [
+        f"--name={config.name}",
+        f"--initial-advertise-peer-urls={','.join(config.own_peer_urls)}",
+    ]
+    if config.has_initial_cluster:
+        listed = (f"{name}={url}" for name, urls in config.initial_cluster.items() for url in urls)
+        words.append(f"--initial-cluster={','.join(listed)}")
+    for name in _RECOVERY_PATHS:
+        if path := getattr(config, name.replace("-", "_")):
+            words.append(f"--{name}={os.path.abspath(path)}")
+    if config.cluster_spec:
+        words.append(f"--cluster-spec={config.cluster_spec}")
+    if config.peer_auto_tls:
+        words.append("--peer-auto-tls")
+    return shlex.join(words)
+
+
+def _recover_beside(config: NodeConfig, name: str, *options: str) -> str:
+    """This member does not know the settings of another."""
+    if name == config.name:
+        return f"run `{_recover_command(config, *options)}` beside {name}"
+    settings = "its --data-dir" if config.is_embedded else "its flags"
+    return f"run `{shlex.join(['esker', 'recover', *options])}` beside {name}, with {settings}"
+
+
+def _others_lost(flags: Flags, files: Files, heard: Heard) -> list[str]:
+    """The option that gives up the data of all the other members."""
+    clusters = (each for each in heard.clusters() if concerns(flags, files.state, each))
+    lists = [files.state, *(each.state for each in clusters)]
+    names = {each.name for state in lists for each in state.members} - {"", flags.name}
+    return ["--lost", ",".join(sorted(names))] if names else []
+
+
+def _flags_to_found(config: NodeConfig) -> str:
+    """A process that has seen files founds no cluster, so a restart may be all that is missing."""
+    missing = []
+    if config.cluster_spec and not config.has_initial_cluster:
+        missing.append("--initial-cluster")
+    if config.initial_cluster_state != "new":
+        missing.append("--initial-cluster-state=new")
+    return f" with {' and '.join(missing)}" if missing else ""
+
+
+def _how_to_recover(config: NodeConfig, files: Files, heard: Heard) -> str:
     """Name the member that has the most recent data, of those that respond."""
     states: dict[str, State] = {each.name: each for each in heard.states if not is_damaged(each)}
     if files.condition is Condition.INTACT:
-        states[flags.name] = files.state
+        states[config.name] = files.state
     logs = {name: state.position.last for name, state in states.items() if has_data(state)}
     if not logs:
-        return "restore a backup with `esker recover --snapshot FILE`"
+        return f"restore a backup with `{_recover_command(config, '--snapshot', 'FILE')}`"
     newest = max(sorted(logs), key=lambda name: logs[name])
-    return f"run `esker recover` beside {newest}, with its flags"
+    return _recover_beside(config, newest)
 
 
-def _how_to_give_up(flags: Flags, files: Files, heard: Heard) -> str:
+def _how_to_give_up(config: NodeConfig, flags: Flags, files: Files, heard: Heard) -> str:
     """A cluster that this member belongs in must bump its revision past those that clients have
     seen here. Return "" if a recovery has done that, or if no such cluster is running.
     """
@@ -235,8 +293,8 @@ def _how_to_give_up(flags: Flags, files: Files, heard: Heard) -> str:
     if cause is not Cause.LOST_WRITES and not (cause is Cause.RIVAL and keepers):
         return ""
     lost = {flags.name, *(each.name for each in heard.waiting if each.sealed_for == 0)}
-    command = shlex.join(["esker", "recover", "--lost", ",".join(sorted(lost))])
-    return f"run `{command}` beside {min(keepers, default='another member')}, with its flags"
+    keeper = min({*keepers} - {flags.name}, default="another member")
+    return _recover_beside(config, keeper, "--lost", ",".join(sorted(lost)))
 
 
 def _without_etcd_peer(own: State, heard: Heard) -> str:
@@ -270,8 +328,8 @@ def _how_to_join(flags: Flags, home: State | None, row: Row, move: str) -> str:
         endpoints = [f"--endpoints={','.join(clients)}"] if clients else []
         steps.append(f"`{shlex.join([*add, '--learner', *endpoints])}` {_ADD}")
         settings = "the printed settings"
-    elif flags.peers and move:
-        return f"run {move}"
+    elif flags.peers:
+        return f"run {move}" if move else "start the other members"
     run = f"run {' and '.join(steps)}, and " if steps else ""
     return f"{run}restart this member with {settings}"
 
@@ -286,7 +344,7 @@ def _what_to_check(config: NodeConfig, disk: Disk, *, is_empty: bool) -> str:
     return f"Its files are untouched. {CHECK_VOLUMES}."
 
 
-def advise_if_moved(flags: Flags, own: State) -> Advice | None:
+def advise_if_moved(config: NodeConfig, flags: Flags, own: State) -> Advice | None:
     """What a member that runs at a new peer URL needs, since its peers reply to the old one."""
     seat = own.get(own.member)
     if seat is None or flags.urls.intersection(seat.peerURLs):
@@ -295,11 +353,14 @@ def advise_if_moved(flags: Flags, own: State) -> Advice | None:
     stayed = [
         m for m in others if not flags.peers.get(m.name, {*m.peerURLs}).isdisjoint(m.peerURLs)
     ]
-    text = "run `esker recover` here, with this member's flags, once all run at their new URLs"
+    text = f"run `{_recover_command(config)}` once all run at their new URLs"
     if own.is_quorum([each.ID for each in stayed]):
-        clients = ",".join(url for each in stayed for url in each.clientURLs)
-        command = f"{_update_command(flags, own)} {shlex.quote(f'--endpoints={clients}')}"
-        text = f"run `{command}`. If the others have moved too, {text}"
+        command, where = _update_command(flags, own), ""
+        if clients := ",".join(url for each in stayed for url in each.clientURLs):
+            command += f" {shlex.quote(f'--endpoints={clients}')}"
+        else:
+            where = f" beside {stayed[0].name}, with its directory in --endpoints"
+        text = f"run `{command}`{where}. If the others have moved too, {text}"
     return Advice(
         "its peers to learn its new address",
         f"The member list has this member at {seat.peerURLs[0]}, but it runs at {min(flags.urls)}."

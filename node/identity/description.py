@@ -23,6 +23,7 @@ from esker.node.config.peer_urls import check_peer_urls
 from esker.node.files.etcd_files.directory import EtcdProgress
 from esker.protocol.errors import ApplyError
 from esker.protocol.messages import Member
+from esker.protocol.unix_sockets import NO_PEER_URL
 from esker.raft.core.types import Position
 from esker.raft.net.handshake import ETCD_GREETING
 
@@ -236,7 +237,8 @@ def read_message(data: bytes) -> Description | Order:
         for seat in (
             message.seats if isinstance(message, Order) else message.members + message.around
         ):
-            check_peer_urls(seat.peerURLs)
+            if seat.peerURLs != [NO_PEER_URL]:
+                check_peer_urls(seat.peerURLs)
     except (RecursionError, ApplyError) as error:
         raise ValueError(f"sent an invalid description: {error!r}") from error
     return message

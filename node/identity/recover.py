@@ -47,10 +47,11 @@ class RecoveryError(Exception):
 
 
 class Party(NamedTuple):
-    """A member, and what it says. `state` is None if it is silent."""
+    """A member, and what it says. `state` is None if it is silent, and `silence` then says why."""
 
     seat: Member
     state: Description | None
+    silence: str = ""
 
     @property
     def name(self) -> str:
@@ -170,11 +171,14 @@ class Plan(NamedTuple):
             if party.is_busy:
                 raise RecoveryError(f"{party.name} is not ready to take part. See its log")
         unnamed = [party for party in self.others if party.name not in self.lost]
-        if silent := [party.name for party in unnamed if party.state is None]:
+        if silent := [party for party in unnamed if party.state is None]:
+            lost = sorted({*self.lost, *(party.name for party in silent)})
             raise RecoveryError(
-                f"no response from {', '.join(silent)}. A silent member may have more recent data,"
-                " or still be serving. Start it, with an empty directory if need be. Or make sure"
-                f" that it stays down, and add --lost {','.join(sorted({*self.lost, *silent}))}"
+                f"no response from {', '.join(f'{each.name} ({each.silence})' for each in silent)}."
+                " A silent member may have more recent data, or still be serving. If it is down,"
+                " start it, with an empty directory if need be. If it has moved, give its new URL"
+                " in --initial-cluster. Or make sure that it stays down, and add"
+                f" --lost {','.join(lost)}"
             )
         keeper = self.keeper.name
         if not self.restores and not self.keeper.has_data:
@@ -228,12 +232,10 @@ class Recovery:
             raise RecoveryError(f"{flags.name} is in --lost, so run this beside another member")
         (keeper,) = await self._settled(as_seats({flags.name: flags.urls}))
         if keeper.state is None:
-            found = [f"that is {each.state.name}" for each in await ask(self._ports, flags.urls)]
-            why = "; ".join(found or (self._ports.failures.get(url, "") for url in flags.urls))
             raise RecoveryError(
-                f"the member {flags.name!r} does not respond at {', '.join(sorted(flags.urls))}"
-                f" ({why}). It must be running. Give this command that member's --env-file, or its"
-                " flags: --name, --initial-advertise-peer-urls, --data-dir and any for peer TLS"
+                f"the member {flags.name!r} does not respond ({keeper.silence}). If it is down,"
+                " start it. Otherwise this command lacks some of its settings: --name, --data-dir,"
+                " --initial-advertise-peer-urls, and its secret or its flags for peer TLS"
             )
         own = keeper.state
         listed = [*as_seats(flags.peers), *(each for each in own.around if not each.ID)]
@@ -300,7 +302,14 @@ class Recovery:
                 return None
             return state if not (seat.name and state.name) or seat.name == state.name else None
 
-        return [Party(seat, state_at(seat)) for seat in seats]
+        def silence_at(url: str) -> str:
+            if other := heard.at([url]):
+                return f"{url}: that is {other.name!r}, with the token {other.token!r}"
+            return f"{url}: {self._ports.failures.get(url, 'no reply')}"
+
+        return [
+            Party(seat, state_at(seat), "; ".join(map(silence_at, seat.peerURLs))) for seat in seats
+        ]
 
     async def _settled(self, seats: list[Member], staged: int = 0) -> list[Party]:
         """Give members a moment to examine their files, and to notice a `staged` snapshot."""
@@ -317,8 +326,8 @@ class Recovery:
     async def carry_out(self, plan: Plan, origin: int) -> Plan:
         """Take the other steps. Return the members' states once the keeper serves clients."""
         if plan.restores:
-            ((_, own),) = await self._settled([plan.keeper.seat], origin)
-            if own is None or origin not in own.staged:
+            (keeper,) = await self._settled([plan.keeper.seat], origin)
+            if keeper.state is None or origin not in keeper.state.staged:
                 raise RecoveryError(
                     f"{plan.keeper.name} does not find the restored snapshot, so nothing has"
                     " changed. Give this command the same --data-dir and --wal-dir, and run only"
@@ -400,9 +409,9 @@ class Recovery:
             heard = self._now() if late.state else heard
             if self._now() > min(began + STEP_SECONDS, heard + SILENT_SECONDS):
                 raise RecoveryError(f"{late.name} has not taken this step. See its log")
-            for seat, state in pending:
-                if state:
-                    await ask(self._ports, seat.peerURLs, order_for(state))
+            for party in pending:
+                if party.state:
+                    await ask(self._ports, party.seat.peerURLs, order_for(party.state))
             await asyncio.sleep(_POLL_SECONDS)
             parties = await self._ask([party.seat for party in pending])
 

@@ -30,6 +30,7 @@ from esker.node.identity.spec import SpecSource
 from esker.node.identity.survey import PROBE_SECONDS, PeerPorts, Survey
 from esker.node.storage.damage import damage_in
 from esker.node.storage.file_guard import FilesGone
+from esker.protocol.unix_sockets import NO_PEER_URL
 from esker.raft.core.errors import Diverged, EntriesLost
 from esker.raft.core.types import Position
 
@@ -334,18 +335,21 @@ def _check_cluster(config: NodeConfig, own: State) -> None:
     """Raise BootstrapError if the files list none of the members that the program has named.
 
     The `--initial-*` flags would be ignored, and the program would use a cluster that it does not
-    mean, or wait for one forever.
+    mean, or wait for one forever. Members that keep their names may all have moved.
     """
+    listed = config.initial_cluster
     if config.has_initial_cluster:
-        others = [urls for name, urls in config.initial_cluster.items() if name != config.name]
-        fits = any(map(own.member_at, others or config.initial_cluster.values()))
+        others = {name: urls for name, urls in listed.items() if name != config.name} or listed
+        has_name = any(each.name in others for each in own.members)
+        fits = has_name or any(map(own.member_at, others.values()))
     else:
-        fits = bool(config.listen_peer_urls)
+        fits = config.listen_peer_urls not in ((), (NO_PEER_URL,))
     if len(own.members) > 1 and not fits:
         members = ", ".join(f"{each.name} at {','.join(each.peerURLs)}" for each in own.members)
         raise BootstrapError(
-            f"{config.data_dir} belongs to another cluster ({members}). Use that cluster's peers,"
-            " or another directory. To carry the data over, restore a snapshot"
+            f"{config.data_dir} belongs to another cluster ({members}). Give those names in"
+            " `peers`, or use another directory. To continue with this data alone, pass"
+            " force_new_cluster=True once"
         )
 
 

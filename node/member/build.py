@@ -213,7 +213,7 @@ class Builder:
             port=seams.port(parts),
             is_serving=is_serving,
             waiting=self._waiting,
-            moved=advise_if_moved(start.flags, own()),
+            moved=advise_if_moved(config, start.flags, own()),
             lookout=lookout,
             scaling=scaling,
             tls=self._tls,

@@ -65,7 +65,7 @@ def _parser() -> argparse.ArgumentParser:
         " take it back to a snapshot. All members must be running, except those in --lost. The"
         " command shows its plan, and asks before it changes anything.",
         epilog="It needs the member's own settings: the same flags or ETCD_* variables, or else"
-        f" those in {UNIT_FILE}.",
+        f" those in {UNIT_FILE}. For an embedded member, --data-dir is enough.",
         allow_abbrev=False,
     )
     add = parser.add_argument
@@ -113,7 +113,8 @@ def main(arguments: Sequence[str]) -> int:
     try:
         asyncio.run(_recover(config, options))
     except (RecoveryError, RestoreError, BootstrapError, EncryptionError, OSError) as error:
-        print(f"esker recover: {logs.reason(error)}", file=sys.stderr)
+        for line in (logs.reason(error), *config.notes):
+            print(f"esker recover: {line}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 1

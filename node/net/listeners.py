@@ -51,7 +51,7 @@ async def listen(
         tls = None
     try:
         if path := values.unix_path(url):
-            listening = _unix_socket(path)
+            listening = unix_socket(path)
             if tls is not None:
                 return TlsListener(tls, new_protocol, [listening], full, plaintext=plaintext)
             return await loop.create_unix_server(new_protocol, sock=listening, backlog=BACKLOG)
@@ -69,7 +69,7 @@ async def listen(
         raise OSError(error.errno, f"cannot listen on {url}: {reason}") from error
 
 
-def _unix_socket(path: str) -> socket.socket:
+def unix_socket(path: str) -> socket.socket:
     """Return a listening Unix socket. An existing socket file is stale and is replaced: we hold the
     lock on the data directory, so the previous process has exited.
     """

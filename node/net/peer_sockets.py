@@ -1,22 +1,27 @@
-"""Adds TLS and known addresses to the plain TCP sockets of `raft.net.sockets`."""
+"""Adds TLS, known addresses and a private socket to the plain TCP sockets of `raft.net.sockets`."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from esker.node.config.settings import NodeConfig
+from esker.node.net.listeners import unix_socket
 from esker.node.net.peer_address import AddressCheck
 from esker.node.net.tls import Tls, certificate_of, peer_dialer, peer_listener
 from esker.node.net.tls_listener import listen_tls
+from esker.protocol.unix_sockets import NO_PEER_URL, PEERS, SERVE_FOLDER, short_path
 from esker.raft.net.sockets import Listener, NewProtocol, PeerUrl, PlainSockets, Sockets
 
 
 def peer_sockets(config: NodeConfig) -> Sockets:
     """Return the sockets for the peer flags. Raises OSError if a certificate cannot be loaded."""
+    if config.is_embedded and config.listen_peer_urls == (NO_PEER_URL,):
+        return PrivateSockets(os.path.join(config.data_dir, SERVE_FOLDER, PEERS))
     listener, dialer = peer_listener(config), peer_dialer(config)
     if listener is None or dialer is None:
         return PlainSockets()
@@ -37,6 +42,27 @@ def source_address(config: NodeConfig) -> str:
             if not (address.is_loopback or address.is_unspecified):
                 return str(address)
     return ""
+
+
+class PrivateSockets:
+    """For an embedded member without a peer port. `esker recover` reaches it at the Unix socket
+    `path`, which other users cannot.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+
+    async def listen(self, url: PeerUrl, new_protocol: NewProtocol) -> Listener:
+        loop = asyncio.get_running_loop()
+        return await loop.create_unix_server(new_protocol, sock=unix_socket(self._path))
+
+    async def connect(self, url: PeerUrl, new_protocol: NewProtocol) -> asyncio.Transport:
+        if url != PeerUrl.parse(NO_PEER_URL):
+            raise ConnectionError("this member has no peers")
+        loop = asyncio.get_running_loop()
+        with short_path(self._path) as path:
+            transport, _ = await loop.create_unix_connection(new_protocol, path)
+        return transport
 
 
 class ResolvingSockets:

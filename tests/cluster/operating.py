@@ -45,6 +45,8 @@ def follow(line: str, start: str, at: Member | None = None) -> str:
     (command,) = (each for each in re.findall(r"`(.*?)`", line) if each.startswith(start))
     if start.startswith("eskerctl"):
         return eskerctl.ok(*shlex.split(command)[1:], at=at.client_url if at else "")
+    if start == "esker recover":
+        command = f"{shlex.join(COMMAND)} {command.removeprefix('esker ')} --yes"
     return subprocess.run(command, shell=True, check=True, capture_output=True, text=True).stdout
 
 

@@ -336,7 +336,7 @@ class TestApplyWithTls(EitherRelease):
         with release.load("two volumes lost, and `esker recover`") as load:
             release.lose_volumes("esker-0", "esker-2")
             for pod in ("esker-0", "esker-2"):
-                release.wait_log(pod, "run `esker recover`")
+                release.wait_log(pod, "run `esker recover")
             load.time(release.recover, release.wait_members)
 
     def test_a_bad_restore_point_stops_nobody(self, release: Release) -> None:

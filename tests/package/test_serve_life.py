@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -28,6 +30,11 @@ def eskerctl(*arguments: str, cwd: Path = ROOT, **variables: str) -> subprocess.
     return subprocess.run(
         command, cwd=cwd, env=environment, capture_output=True, text=True, check=False
     )
+
+
+def run_recover(line: str, *, check: bool = True) -> int:
+    command = [sys.executable, "-m", "esker.node", *shlex.split(line)[1:], "--yes"]
+    return subprocess.run(command, check=check, timeout=120).returncode
 
 
 def new_peers(names: str = "abc") -> dict[str, str]:
@@ -179,7 +186,6 @@ def test_the_last_replica_is_recovered_as_the_manual_says(tmp_path) -> None:
     page = steps(ROOT / "docs/embedding.md", "tests/package/test_serve_life.py")
     (line,) = (step.text for step in page if step.text.startswith("esker recover"))
     line = line.replace("/var/lib/shop/kv", str(tmp_path / "a"))
-    arguments = line.replace("10.0.0.1:2380", peers["a"]).split()[1:]
     with ExitStack() as stack:
         first, *others = (
             stack.enter_context(esker.serve(tmp_path / n, name=n, peers=peers, secret=SECRET))
@@ -189,9 +195,50 @@ def test_the_last_replica_is_recovered_as_the_manual_says(tmp_path) -> None:
         kv.put("color", "red")
         for member in others:
             member.close()
-        command = [sys.executable, "-m", "esker.node", *arguments, "--yes"]
-        subprocess.run(command, env={**os.environ, "ESKER_SECRET": SECRET}, check=True, timeout=60)
+        run_recover(line)
         assert (kv.get("color").value, voters(kv)) == (b"red", ["a"])
+
+
+@pytest.mark.parametrize(("names", "secret"), [("", None), ("", SECRET), ("abc", SECRET)])
+def test_it_is_restored_in_place(tmp_path, names, secret) -> None:
+    peers, snapshot = new_peers(names), tmp_path / "backup.db"
+    directory = tmp_path / ("long" * 30)
+    with ExitStack() as stack:
+        members = [
+            stack.enter_context(esker.serve(directory / n, name=n, peers=peers, secret=secret))
+            for n in names or "a"
+        ]
+        clients = [stack.enter_context(m.connect_blocking(retry_timeout=60)) for m in members]
+        clients[0].put("color", "red")
+        saved = eskerctl(f"--endpoints={directory / 'a'}", "snapshot", "save", str(snapshot))
+        assert saved.returncode == 0, saved.stderr
+        for color in ("green", "blue"):
+            seen = clients[0].put("color", color).revision
+            run_recover(f"esker recover --data-dir {directory / 'a'} --snapshot {snapshot}")
+            assert [kv.get("color").value for kv in clients] == [b"red"] * len(clients)
+            assert clients[0].put("other", "").revision > seen
+    assert not list((directory / "a/serve").iterdir())
+
+
+def test_replicas_whose_addresses_have_all_changed_say_how_to_recover(tmp_path, caplog) -> None:
+    def start(peers):
+        return [
+            stack.enter_context(esker.serve(tmp_path / n, name=n, peers=peers, secret=SECRET))
+            for n in peers
+        ]
+
+    def commands() -> set[str]:
+        return set(re.findall(r"`(esker recover .*?)`", caplog.text))
+
+    with ExitStack() as stack, start(new_peers())[0].connect_blocking(retry_timeout=60) as kv:
+        kv.put("color", "red")
+    with ExitStack() as stack:
+        members = start(new_peers())
+        wait_until("each has logged a command", lambda: len(commands()) == 3)
+        assert any(run_recover(each, check=False) == 0 for each in commands())
+        with members[0].connect_blocking(retry_timeout=60) as kv:
+            assert kv.get("color").value == b"red"
+            wait_until("three voters", lambda: voters(kv) == list("abc"))
 
 
 def test_a_replica_with_data_of_its_own_is_refused_and_keeps_it(tmp_path) -> None:
