@@ -168,12 +168,22 @@ def _advice(error: BaseException | None) -> Iterator[str]:
         case OutcomeUnknown():
             yield "The request may or may not have been applied."
             yield from _advice(error.__cause__)
+        case Unreachable() if not error.maybe_applied and _ignores_tls_files():
+            yield "--cacert, --cert and --key are ignored for an http:// endpoint. Use https://."
         case Unavailable() if error.maybe_applied or not isinstance(error, Unreachable):
             if isinstance(error, NoLeader) or _is_leaderless():
                 yield (
                     "There is no leader: the cluster has lost quorum, or these endpoints are cut"
                     " off from it. `eskerctl doctor` shows which members are down."
                 )
+
+
+def _ignores_tls_files() -> bool:
+    client = client_in_use()
+    if client is None or not client.settings.has_tls_files:
+        return False
+    addresses = map(client.settings.address_of, client.endpoints)
+    return any(not (address.is_tls or address.path) for address in addresses)
 
 
 def _is_leaderless() -> bool:

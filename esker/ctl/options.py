@@ -26,7 +26,6 @@ from esker.client import (
     connect_blocking,
     discover,
     op,
-    rpcs,
     settings,
 )
 from esker.protocol import secret
@@ -399,23 +398,6 @@ def confirm(question: str, flag: str = "--yes") -> None:
         click.confirm(question, abort=True, err=True)
     except click.Abort:
         fail(f"nothing was changed. Enter y to confirm, or pass {flag} in a script")
-
-
-def endpoints(client: BlockingClient, cluster: bool) -> list[str]:
-    """Return the configured endpoints or, with `cluster`, the client URLs of all members."""
-    if not cluster:
-        return list(client.endpoints)
-    from esker.doctor.locate import MemberUnreachable, locate
-
-    urls = []
-    for member in client.call(rpcs.MEMBER_LIST).members:
-        urls += member.clientURLs
-        if member.name and not member.clientURLs:  # An embedded replica needs no client port.
-            try:
-                urls.append(locate(client, member)[0])
-            except MemberUnreachable:
-                click.echo(f"Skipping {member.name}, which has no client port", err=True)
-    return sorted(urls)
 
 
 def key_range(keys: Sequence[str], *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:

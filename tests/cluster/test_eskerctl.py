@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.backups import restore_into, served
+from tests.cluster.certificates import Authority
 from tests.cluster.client import b64
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Done, all_of, ok, run
@@ -70,6 +71,41 @@ def test_cluster_commands(cluster: Cluster) -> None:
     done = ok("defrag", "--cluster", at=cluster[0].client_url)
     assert done.count("Finished defragmenting etcd member[") == 3
     assert ok("version", at=at).startswith("eskerctl version: ")
+
+
+WHOLE_CLUSTER = [
+    ("endpoint", "health", "--cluster"),
+    ("endpoint", "status", "--cluster"),
+    ("endpoint", "hashkv", "--cluster"),
+    ("defrag", "--cluster"),
+]
+
+
+def test_a_member_that_has_not_started_is_not_left_out(alone: Member) -> None:
+    at = alone.client_url
+    ok("member", "add", "n2", "--learner", f"--peer-urls=http://127.0.0.1:{free_port()}", at=at)
+    for command in WHOLE_CLUSTER:
+        done = run(*command, at=at)
+        assert (done.code, at in done.out) == (1, True), command
+
+
+def test_no_member_answers_for_another_with_the_same_url(new_cluster: NewCluster) -> None:
+    """That happens if each advertises localhost."""
+    first, _, last = cluster = new_cluster()
+    for member in cluster:
+        member.flags["advertise-client-urls"] = first.client_url
+    cluster.start()
+    for command in WHOLE_CLUSTER:
+        ok(*command, at=all_of(cluster))
+    last.stop()
+    cluster.leader()
+    for command in WHOLE_CLUSTER:
+        assert run(*command, "--command-timeout=2s", at=first.client_url).code == 1, command
+
+
+def test_an_error_names_the_tls_files_that_were_ignored(tmp_path: Path) -> None:
+    flags = f"--cacert={Authority(tmp_path).certificate}", "--command-timeout=300ms"
+    assert "--cacert" in run("get", "k", *flags, at=f"http://127.0.0.1:{free_port()}").err
 
 
 @pytest.mark.gate

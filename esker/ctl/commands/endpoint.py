@@ -13,7 +13,6 @@ from esker.client import BlockingClient, Error, PermissionDenied, rpcs
 from esker.ctl.options import (
     BAD_FEATURE,
     ERROR,
-    endpoints,
     error_text,
     fail,
     new_client,
@@ -21,6 +20,7 @@ from esker.ctl.options import (
 )
 from esker.ctl.output import BLANK, Bare, Field, as_json, emit, header_fields, human_seconds
 from esker.ctl.parsing import Group
+from esker.ctl.targets import Target, targets
 from esker.objects.units import human_bytes
 from esker.protocol import messages as m
 
@@ -35,7 +35,7 @@ def endpoint() -> None:
 
 
 def _query_endpoints(
-    cluster: bool, what: str, query: Callable[[BlockingClient], Result]
+    cluster: bool, what: str, query: Callable[[Target], Result]
 ) -> tuple[list[tuple[str, Result]], Error | None]:
     """Query the endpoints concurrently, and return their results in order plus the last error.
 
@@ -43,16 +43,15 @@ def _query_endpoints(
     """
     if write_format() == "protobuf":
         fail("protobuf not supported as output format", BAD_FEATURE)
-    client = new_client()
-    targets = endpoints(client, cluster)
-    with ThreadPoolExecutor(max_workers=max(1, len(targets))) as pool:
-        futures = [pool.submit(lambda url: query(client.at(url)), target) for target in targets]
+    found = targets(new_client(), cluster)
+    with ThreadPoolExecutor(max_workers=max(1, len(found))) as pool:
+        futures = [pool.submit(query, target) for target in found]
     rows, last_error = [], None
-    for target, future in zip(targets, futures, strict=True):
+    for target, future in zip(found, futures, strict=True):
         try:
-            rows.append((target, future.result()))
+            rows.append((target.name, future.result()))
         except Error as error:
-            problem = f"Failed to get the {what} of endpoint {target}"
+            problem = f"Failed to get the {what} of endpoint {target.name}"
             click.echo(f"{problem} ({error_text(error)})", err=True)
             last_error = error
     return rows, last_error
@@ -82,7 +81,7 @@ STATUS_TITLES = (
 @CLUSTER
 def status(cluster: bool) -> None:
     """Show the version, database size, role, log position and errors of each endpoint."""
-    rows, last_error = _query_endpoints(cluster, "status", lambda client: client.call(rpcs.STATUS))
+    rows, last_error = _query_endpoints(cluster, "status", Target.status)
     emit(
         simple=(", ".join(row) for row in _status_rows(rows)),
         json=lambda: [
@@ -165,20 +164,31 @@ def health(cluster: bool) -> None:
         fail("unhealthy cluster")
 
 
-def _probe(client: BlockingClient) -> tuple[float, str]:
-    """Read with a quorum, and check for alarms. Return the seconds that took, and any problem."""
-    started, problem = time.monotonic(), ""
+def _probe(target: Target) -> tuple[float, str]:
+    """Return how many seconds the check took, and any problem."""
+    started = time.monotonic()
+    try:
+        problem = _relayed_problem(target) if target.relayed else _problem(target.direct())
+    except Error as error:
+        problem = error_text(error)
+    return time.monotonic() - started, problem
+
+
+def _problem(client: BlockingClient) -> str:
+    """Read with a quorum, and check for alarms."""
     try:
         client.get("health")
         alarms = client.call(rpcs.ALARM).alarms
     except PermissionDenied:
-        pass  # That counts as healthy: a quorum confirmed the read before this check.
-    except Error as error:
-        problem = error_text(error)
-    else:
-        active = "".join(f"{m.AlarmType(alarm.alarm).name} " for alarm in alarms)
-        problem = f"Active Alarm(s): {active}" if active else ""
-    return time.monotonic() - started, problem
+        return ""  # That counts as healthy: a quorum confirmed the read before this check.
+    active = "".join(f"{m.AlarmType(alarm.alarm).name} " for alarm in alarms)
+    return f"Active Alarm(s): {active}" if active else ""
+
+
+def _relayed_problem(target: Target) -> str:
+    """A read cannot be relayed, so the member itself only shows that it follows a leader."""
+    status = target.status()
+    return ", ".join(status.errors) or _problem(target.client)
 
 
 def _health_fields(rows: Sequence[tuple[str, bool, str, str]]) -> Iterator[Field]:
@@ -196,7 +206,7 @@ def _health_fields(rows: Sequence[tuple[str, bool, str, str]]) -> Iterator[Field
 def hashkv(cluster: bool, rev: int) -> None:
     """Show the hash of each endpoint's history. Members with equal data have equal hashes."""
     rows, last_error = _query_endpoints(
-        cluster, "hash", lambda client: client.call(rpcs.HASH_KV, m.HashKVRequest(rev))
+        cluster, "hash", lambda target: target.direct().call(rpcs.HASH_KV, m.HashKVRequest(rev))
     )
     cells = [(target, str(response.hash), str(response.hash_revision)) for target, response in rows]
     emit(

@@ -12,7 +12,6 @@ from esker.ctl.options import (
     ARGS,
     BAD_ARGUMENTS,
     ERROR,
-    endpoints,
     error_text,
     fail,
     new_client,
@@ -21,6 +20,7 @@ from esker.ctl.options import (
 from esker.ctl.output import BLANK, Bare, Field, display_id, emit_response, human_seconds
 from esker.ctl.parsing import Command, Group
 from esker.ctl.progress import TERMINAL
+from esker.ctl.targets import targets
 from esker.protocol import messages as m
 
 
@@ -34,19 +34,19 @@ def defrag(cluster: bool, data_dir: str) -> None:
         fail(f"--data-dir is not needed: {reason}. Start it and use --endpoints", BAD_ARGUMENTS)
     client = new_client(no_deadline=True)
     failed = False
-    for target in endpoints(client, cluster):
+    for target in targets(client, cluster):
         started = time.monotonic()
         try:
-            with TERMINAL.waiting(f"defragmenting {target}"):
-                client.at(target).call(rpcs.DEFRAGMENT)
+            with TERMINAL.waiting(f"defragmenting {target.name}"):
+                target.defragment()
         except Error as error:
             failed = True
             took = human_seconds(time.monotonic() - started)
-            problem = f"Failed to defragment etcd member[{target}]. took {took}."
+            problem = f"Failed to defragment etcd member[{target.name}]. took {took}."
             click.echo(f"{problem} ({error_text(error)})", err=True)
         else:
             took = human_seconds(time.monotonic() - started)
-            click.echo(f"Finished defragmenting etcd member[{target}]. took {took}")
+            click.echo(f"Finished defragmenting etcd member[{target.name}]. took {took}")
     if failed:
         raise click.exceptions.Exit(ERROR)
 
