@@ -254,9 +254,12 @@ def _recover_beside(config: NodeConfig, name: str, *options: str) -> str:
 
 def _others_lost(flags: Flags, files: Files, heard: Heard) -> list[str]:
     """The option that gives up the data of all the other members."""
-    clusters = (each for each in heard.clusters() if concerns(flags, files.state, each))
-    lists = [files.state, *(each.state for each in clusters)]
-    names = {each.name for state in lists for each in state.members} - {"", flags.name}
+    own = files.state
+    members = [each for each in own.members if own.member != each.ID]
+    for cluster in heard.clusters():
+        members += cluster.state.members if concerns(flags, own, cluster) else []
+    listed = flags.peers if flags.is_listed else ()
+    names = {*listed, *(each.name for each in members)} - {"", flags.name}
     return ["--lost", ",".join(sorted(names))] if names else []
 
 
@@ -425,6 +428,8 @@ def _why_missing(
         why = ", ".join(f"{url}: {failures.get(url, 'no reply')}" for url in sorted(urls))
         silent = "still runs etcd or is down" if files.state.etcd else "does not respond"
         return f"{name} {silent} ({why})"
+    if isinstance(state, Waiting) and state.is_busy:
+        return f"{name} is still examining its files"
     if files.state.cluster and seat is None:
         return f"{name} lists this member, but has the data of a separate cluster"
     if files.state.etcd:

@@ -24,7 +24,6 @@ from esker.node.identity.description import (
     Description,
     Order,
     Running,
-    State,
     Waiting,
     is_damaged,
     sealed_for,
@@ -463,6 +462,10 @@ def _relocated(
     return placed, {each.name for each in members} - {each.name for each in placed}
 
 
-def _members_in(state: State) -> list[Member]:
-    """One that was on its way back to voting counts as a voter."""
+def _members_in(state: Description) -> list[Member]:
+    """One that was on its way back to voting counts as a voter. A lone member may have taken
+    another name since it last ran.
+    """
+    if [each.ID for each in state.members] == [state.member]:
+        return [replace(state.members[0], name=state.name)]
     return [replace(m, isLearner=False) if m.ID in state.returning else m for m in state.members]

@@ -172,10 +172,13 @@ def test_one_replica_grows_to_three(tmp_path) -> None:
         ]
         lone.close()
         wait_until("three voters", lambda: voters(kv) == list(peers))
+        for command in (("endpoint", "health"), ("endpoint", "status"), ("defrag",)):
+            done = eskerctl(f"--endpoints={tmp_path / 'b'}", *command, "--cluster")
+            assert (done.returncode, len(set(done.stdout.splitlines()))) == (0, 3), done.stderr
         members[1].close()
         assert members[0].connect_blocking(retry_timeout=60).get("color").value == b"red"
         health = eskerctl(f"--endpoints={tmp_path / 'b'}", "endpoint", "health", "--cluster")
-        assert (health.stdout.count("is healthy"), health.stderr.count("Skipping")) == (1, 2)
+        assert (health.returncode, health.stdout.count("is healthy")) == (1, 2)
         doctor = eskerctl(f"--endpoints={tmp_path / 'b'}", "doctor")
         assert "unreachable" in doctor.stdout and peers["a"] in doctor.stdout
         assert "no client port" in doctor.stdout, doctor.stdout
@@ -256,6 +259,23 @@ def test_a_replica_with_data_of_its_own_is_refused_and_keeps_it(tmp_path) -> Non
         assert first.connect_blocking().get("owner").value == b"a"
     with esker.serve(tmp_path / "b", force_new_cluster=True) as member:
         assert member.connect_blocking().get("owner").value == b"b"
+
+
+@pytest.mark.parametrize("kept", ["a", "b"])
+def test_a_sealed_replica_says_how_to_keep_either_history(tmp_path, kept) -> None:
+    peers = new_peers("ab")
+    for name in "ab":
+        with esker.serve(tmp_path / name) as member, member.connect_blocking() as kv:
+            kv.put("owner", name)
+    with esker.serve(tmp_path / "a", name="a", peers=peers) as first:
+        first.ready_blocking(60)
+        with esker.serve(tmp_path / "b", name="b", peers=peers) as second:
+            with pytest.raises(esker.ServeError) as refusal:
+                second.ready_blocking(60)
+            give_up, keep = re.findall(r"`(esker recover .*?)`", str(refusal.value))
+            run_recover(keep if kept == "b" else f"{give_up} --data-dir {tmp_path / 'a'}")
+            with second.connect_blocking(retry_timeout=60) as kv:
+                assert kv.get("owner").value == kept.encode()
 
 
 async def test_a_stop_signal_ends_the_wait_for_a_quorum(tmp_path) -> None:
