@@ -233,8 +233,10 @@ def test_replicas_whose_addresses_have_all_changed_say_how_to_recover(tmp_path, 
     def commands() -> set[str]:
         return set(re.findall(r"`(esker recover .*?)`", caplog.text))
 
-    with ExitStack() as stack, start(new_peers())[0].connect_blocking(retry_timeout=60) as kv:
-        kv.put("color", "red")
+    with ExitStack() as stack:
+        for member in start(new_peers()):
+            stack.enter_context(member.connect_blocking(retry_timeout=60)).put("color", "red")
+            member.ready_blocking(60)
     with ExitStack() as stack:
         members = start(new_peers())
         wait_until("each has logged a command", lambda: len(commands()) == 3)
