@@ -25,6 +25,7 @@ from esker.node.files.bootstrap import (
     BUILDING,
     BootstrapError,
     Directories,
+    MemberIdentity,
     is_unused,
     lock_member,
     open_data,
@@ -32,6 +33,7 @@ from esker.node.files.bootstrap import (
 from esker.node.files.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
 from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import (
+    BUMP_AT_BIRTH,
     OPENER,
     RestoreError,
     bootstrap,
@@ -58,7 +60,7 @@ class RestoredMember:
             )
         try:
             with inherit_owner(data_dir, wal_dir):  # Opening the WAL may create a file.
-                self._cluster_id, self._flags = asyncio.run(self._read_membership())
+                self._identity, self._flags = asyncio.run(self._read_membership())
             with open_tables(directories.backend) as (environment, tables):
                 self.revision, self._compacted = stored_revisions(environment, tables)
                 with environment.begin() as txn:
@@ -71,8 +73,8 @@ class RestoredMember:
         self.leases = dict(TO_ETCD[LEASE](leases))
         self.auth = list(TO_ETCD[AUTH](auth))
 
-    async def _read_membership(self) -> tuple[int, list[str]]:
-        """Return the cluster ID, and the flags that the member was restored with."""
+    async def _read_membership(self) -> tuple[MemberIdentity, list[str]]:
+        """Return the member's identity, and the flags that it was restored with."""
         config = load([f"--data-dir={self._data_dir}", f"--wal-dir={self._wal_dir}"], {})
         with (
             closing(lock_member(config, OPENER.disk)),
@@ -85,7 +87,7 @@ class RestoredMember:
             raise RestoreError(f"a member has already run on {self._data_dir}. Restore it again")
         # Names are published only when members start, and affect nothing that is stored here.
         cluster = ",".join(f"{one.ID:x}={url}" for one in members.list() for url in one.peerURLs)
-        return opened.identity.cluster_id, [
+        return opened.identity, [
             f"--name={own.ID:x}",
             f"--initial-advertise-peer-urls={','.join(own.peerURLs)}",
             f"--initial-cluster={cluster}",
@@ -152,7 +154,8 @@ class RestoredMember:
                 writes.write(CLUSTER, cluster)
                 if compacted > self._compacted:
                     writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(compacted)})
-        asyncio.run(bootstrap(config, f"{self._cluster_id:x}+{revision}"))
+        suffix = BUMP_AT_BIRTH if self._identity.source.endswith(BUMP_AT_BIRTH) else ""
+        asyncio.run(bootstrap(config, f"{self._identity.cluster_id:x}+{revision}{suffix}"))
         os.rename(os.path.join(building, "member"), member)
         os.rmdir(building)
         sync_path(self._data_dir)

@@ -70,6 +70,10 @@ GENERATION = "00000001"
 SAFE_BUMP = 1_000_000_000
 """More revisions than a cluster can have used since its backup, so clients see none twice."""
 BUMP_MAX = 1 << 60
+BUMP_AT_BIRTH = "+clock"
+"""Ends the `source` of members that replace their SAFE_BUMP with the clock's revision when they
+meet. They are restored at different times, but must start at the same revision.
+"""
 
 _CLOCK_START, _REVISIONS_PER_SECOND = 1_798_761_600, 50_000
 """Faster than a cluster writes. From 2027 on, the count stays below 10**14 for 60 years, and Lua
@@ -115,7 +119,7 @@ def restore_snapshot(
     initial_advertise_peer_urls: str,
     bump_revision: int = 0,
     seen_revision: int = 0,
-    clock_revision: int = 0,
+    clock_revision: int | None = 0,
     advance: Advance = lambda done, left: None,
     digest_of: Callable[[str], str] = _sha256,
 ) -> int:
@@ -123,7 +127,7 @@ def restore_snapshot(
 
     The other arguments match the flags of the same names. With `bump_revision`, the new cluster
     starts that far above the snapshot's revision and `seen_revision`, or at `clock_revision` if
-    that is above both, and all older ones are compacted.
+    that is above both, and all older ones are compacted. If that is None, see BUMP_AT_BIRTH.
     `advance` reports progress while an etcd file is converted. Returns the member's revision. On
     RestoreError or OSError, `data_dir` is unchanged.
 
@@ -154,6 +158,8 @@ def restore_snapshot(
             hashing = thread.submit(digest_of, path)
             copy_database(path, directories.backend, advance)
         source = hashing.result() + (f"+{bump_revision}" if bump_revision else "")
+        if clock_revision is None:
+            source, clock_revision = source + BUMP_AT_BIRTH, 0
         with open_tables(directories.backend) as (environment, tables):
             revision = max(stored_revisions(environment, tables))
             if bump_revision:

@@ -10,6 +10,7 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
@@ -23,11 +24,11 @@ from esker.node.files.bootstrap import (
     open_data,
     reopen_data,
 )
-from esker.node.files.restore import bumped
+from esker.node.files.restore import BUMP_AT_BIRTH, SAFE_BUMP, bumped
 from esker.node.identity.decide import Decision, Row, has_data
 from esker.node.identity.description import Order
 from esker.node.identity.directory import DataDirectory, Loaded, staged_paths
-from esker.node.identity.facts import Cause, Condition, Flags, Seal
+from esker.node.identity.facts import Cause, Condition, Files, Flags, Seal
 from esker.node.runtime.callbacks import wait_until_true
 from esker.protocol.messages import QuotaAction, QuotaRequest
 from esker.raft.core.types import Entry, EntryType, Snapshot
@@ -38,6 +39,16 @@ log = logging.getLogger("esker.bootstrap")
 
 _COMMIT_SECONDS = 60.0
 """A commit that fails is never reported as done."""
+_RANDOM_BITS, _DROPPED_BITS = 26, 10
+"""An origin with a time has room for 89 years, in steps of 20 ms."""
+
+
+def with_time(origin: int, clock_revision: int) -> int:
+    """Put the founder's clock into the origin of a restored cluster. Every member learns the origin
+    before it runs, however late it joins, so all of them bump their revision alike.
+    """
+    steps = max(clock_revision, 0) >> _DROPPED_BITS
+    return (steps << _RANDOM_BITS | origin % (1 << _RANDOM_BITS) | 1) % (1 << 63)
 
 
 async def found(
@@ -47,6 +58,9 @@ async def found(
     origin: int,
 ) -> None:
     """Give `origin` to restored files, or else write the initial state of the `listed` members."""
+    if bumps_at_birth(directory.found):
+        await _bump_to_time_of(directory, origin)
+        return
     if directory.found.condition is Condition.RESTORED:
         # Stay open: loading the database again would double the time until the member serves.
         stored = asyncio.Event()
@@ -60,6 +74,26 @@ async def found(
         config, directory.opener, joining=None, floor=decision.floor, origin=origin
     )
     await directory.load(opened)
+
+
+def bumps_at_birth(files: Files) -> bool:
+    return files.condition is Condition.RESTORED and files.state.source.endswith(BUMP_AT_BIRTH)
+
+
+async def _bump_to_time_of(directory: DataDirectory, origin: int) -> None:
+    """The fixed bump may be behind an earlier restore. Or it may be ahead of the clock, and then
+    the next restore would fall behind this one.
+    """
+    assert directory.loaded is not None
+    opened = directory.loaded.opened
+    used = directory.found.state.revision - SAFE_BUMP
+    revision = bumped(used, origin >> _RANDOM_BITS << _DROPPED_BITS)
+    bump = partial(opened.backend.put, META, SCHEDULED_COMPACTED_REV, encode_int(revision))
+    await _give_origin(directory, origin, change=bump)
+    directory.loaded = None
+    opened.wal.close()
+    opened.backend.close()  # This commits and syncs.
+    await directory.load(await reopen_data(directory.config, directory.opener))
 
 
 async def join(

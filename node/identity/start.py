@@ -193,7 +193,10 @@ class Start:
             finding = finding_of(self._config, directory.found, decision)
             await birth.join(directory, self.flags, listed, decision, finding)
         else:
-            await birth.found(directory, listed, decision, self._draw())
+            origin = self._draw()
+            if birth.bumps_at_birth(directory.found):
+                origin = birth.with_time(origin, self._clock_revision())
+            await birth.found(directory, listed, decision, origin)
 
     async def _force(self, own: State) -> None:
         revisions = (each.revision for each in self.survey.heard.states if own.is_kin(each))

@@ -278,6 +278,7 @@ def test_recover_asks_first_and_happens_once(filled: Cluster) -> None:
         f"Start {lost.client_url}. "
     )
     assert recover(survivor, "--lost=n3", answer="yes\n").returncode == 0
+    survivor.client.close()
     assert has_writes(survivor)
     assert "nothing to recover" in recover(survivor, "--lost=n3", "--yes").stdout
     wait_whole(filled.start())
@@ -380,6 +381,28 @@ def test_a_restore_keeps_the_quota(new_cluster: NewCluster, how: str) -> None:
     cluster.start()
     assert int(member.client.status()["dbSizeQuota"]) == 64 << 20
     assert member.client.put(b"one more", b"x" * 500_000)
+
+
+def test_restores_in_quick_succession_repeat_no_revision(new_cluster: NewCluster) -> None:
+    """No member remembers the revisions before any of these restores."""
+    first, _ = cluster = new_cluster(2).start()
+    oldest = save(first).rename(first.directory / "oldest.db")
+    assert recover(first, "--yes", f"--snapshot={oldest}").returncode == 0
+    first.client.close()
+    for snapshot in (save(first), oldest, None):
+        seen = first.client.revision()
+        for member in cluster:
+            member.kill()
+        for member in cluster:
+            member.wipe()
+            if snapshot:
+                restore(member, snapshot, *cluster)
+        cluster.start()
+        if not snapshot:
+            assert recover(first, "--yes", f"--snapshot={oldest}").returncode == 0
+            cluster.wait_healthy()
+        (revision,) = {member.client.revision() for member in cluster}
+        assert revision > seen
 
 
 def test_a_restore_does_not_keep_a_lower_quota(alone: Member) -> None:

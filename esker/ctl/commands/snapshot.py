@@ -189,9 +189,8 @@ def restore(
         fail("--mark-compacted needs a --bump-revision above 0", BAD_ARGUMENTS)
     flags["bump_revision"] = SAFE_BUMP if bump_revision is None else bump_revision
     names = {entry.partition("=")[0] for entry in flags["initial_cluster"].split(",")}
-    if bump_revision is None and len(names) == 1:
-        # Several members are restored at different times, and must get the same revision.
-        flags["clock_revision"] = revision_by_clock()
+    if bump_revision is None:
+        flags["clock_revision"] = revision_by_clock() if len(names) == 1 else None
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not LEFT_BY_RESTORES.issuperset(os.listdir(data_dir)):
         fail(f'data-dir "{data_dir}" not empty or could not be read')
@@ -208,7 +207,9 @@ def restore(
     except (RestoreError, OSError) as error:
         fail(str(error))
     click.echo(f"Restored {path} to {data_dir}")
-    if flags["bump_revision"]:
+    if bump_revision is None and len(names) > 1:
+        TERMINAL.note("Its revision is bumped when the members meet, and its history is compacted.")
+    elif flags["bump_revision"]:
         TERMINAL.note(f"Its revision is bumped to {revision}, and its history is compacted.")
 
 
