@@ -213,13 +213,6 @@ def sealed_for(state: Description) -> int | None:
     return state.sealed_for if isinstance(state, Waiting) else None
 
 
-class _Envelope(msgspec.Struct):
-    """Protocol version 4 sends no `kind`. There, only a running member has `members`."""
-
-    kind: str = ""
-    members: list[msgspec.Raw] = []
-
-
 encode = msgspec.msgpack.Encoder().encode
 
 
@@ -229,10 +222,8 @@ def read_message(data: bytes) -> Description | Order:
         cluster, member = _id_header(data, b"X-Etcd-Cluster-ID"), _id_header(data, b"X-Server-From")
         return RunningEtcd(cluster=cluster, member=member)
     try:
-        envelope = msgspec.msgpack.decode(data, type=_Envelope)
-        untagged = Running if envelope.members else Waiting
         message: Running | Waiting | Order = msgspec.msgpack.decode(
-            data, type=Running | Waiting | Order if envelope.kind else untagged
+            data, type=Running | Waiting | Order
         )
         for seat in (
             message.seats if isinstance(message, Order) else message.members + message.around
