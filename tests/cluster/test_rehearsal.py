@@ -306,3 +306,12 @@ def test_an_interruption_leaves_no_copy(new_cluster: NewCluster, number: int) ->
         output = process.communicate()[0]
     assert not os.listdir(member.directory / "scratch")
     assert process.returncode == 2 or "is ready" in output
+
+
+def test_a_kill_leaves_no_copy(new_cluster: NewCluster) -> None:
+    (member,) = serving(new_cluster)
+    scratch = member.directory / "scratch"
+    with start_rehearsal(member) as process:
+        wait_until("it starts a member on the copy", lambda: any(scratch.glob("*/copy/log")))
+        process.kill()
+    wait_until("the copy is deleted", lambda: not os.listdir(scratch))
