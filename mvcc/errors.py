@@ -62,9 +62,5 @@ class BackendFailed(MvccError):
         self.path = path
 
 
-class SnapshotExpired(MvccError):
-    """A read view was cancelled because it stayed open too long, which makes the file grow."""
-
-    def __init__(self, owner: str, seconds: float) -> None:
-        super().__init__(f"the read view of {owner} was cancelled after {seconds:.0f} s")
-        self.owner = owner
+class SnapshotExpired(MvccError, errors.CopyFailed):
+    """A long read was cancelled because it took too much disk space."""

@@ -21,6 +21,7 @@ This module runs on the event loop and decides when to close a batch. The others
     scrub.py          verifying the database while it is in use
     removal.py        deleting a replaced generation
     view.py           long reads in other threads, and copies for peers
+    readers.py        cancelling those that take too much disk space
 
 Only opening, closing and copying block on the disk. For why the writer is a thread and not a
 process, see docs/decisions.md.
@@ -144,6 +145,7 @@ class LmdbBackend(Overlay):
         self._limits = limits
         self._on_commit = on_commit
         self._on_fatal = on_fatal
+        self._hit = hit
         self._rebuilds: list[Rebuild] = []
         self._resume: Callable[[], None] | None = None
         self._failure: Exception | None = None
@@ -157,9 +159,7 @@ class LmdbBackend(Overlay):
             post=lambda report: post(partial(self._handle_report, report)),
             hit=hit,
         )
-        self._readers = Readers(
-            generations, self._writer, clock=clock, hit=hit, failed=self._read_failed
-        )
+        self._readers = Readers(generations, self._writer, self._read_failed)
 
     # Closing batches
 
@@ -174,11 +174,11 @@ class LmdbBackend(Overlay):
         self._close_if_due()
 
     def poll(self) -> None:
-        """Run the timers: close an old batch, sync when idle, and cancel overdue views.
+        """Run the timers: close an old batch, sync when idle, and cancel costly readers.
 
         The member calls this at least every 100 ms.
         """
-        self._readers.cancel_overdue()
+        self._limit_readers()
         # If another process is killed while reading the database, LMDB keeps its pages pinned and
         # the file grows with every commit. Clearing stale readers takes 10 us.
         self._rows.generation.env.reader_check()
@@ -272,20 +272,29 @@ class LmdbBackend(Overlay):
 
     # Reads of the last commit, for other threads
 
-    def snapshot(self, owner: str = "snapshot") -> View:
-        """Return a view of the last commit for use in any thread. Close it when done; it is
-        cancelled after 60 s.
+    def snapshot(self) -> View:
+        """Return a view of the last commit for use in any thread. Close it when done.
 
-        Raises BackendFailed if 64 views are already open.
+        Raises BackendFailed if 64 readers are already open.
         """
-        return self._readers.view(owner)
+        return self._readers.open(View)
 
     def open_copy(self) -> Copy:
         """Return the last commit as a file. Close the copy when done.
 
         Blocks, so call it in a pool thread. Raises BackendFailed or CorruptionError.
         """
-        return self._readers.copy()
+        self._hit("snapshot.before_copy")
+        copy = self._readers.open(Copy)
+        self._hit("snapshot.after_copy")
+        return copy
+
+    def _limit_readers(self) -> None:
+        self._readers.limit(self._rows.generation.number, self._size, self.room)
+
+    def free_old_generation(self) -> None:
+        """Cancel the readers that keep a replaced generation on the disk."""
+        self._readers.cancel_replaced(self._rows.generation.number)
 
     # New generations
 
@@ -314,6 +323,7 @@ class LmdbBackend(Overlay):
         elif self._failure is not None or self._ended:
             reason = "no longer accepting writes"
         else:
+            self.free_old_generation()
             self._rebuilds.append(rebuild)
             self._writer.submit(rebuild)
             return
@@ -386,6 +396,7 @@ class LmdbBackend(Overlay):
         self._rows.renew()
         stored = self._stored(commit.batches)
         self._record_commit(commit)
+        self._limit_readers()
         self._on_commit(commit)
         _call_done(stored)
         tables = [rows for batch in stored for rows in batch.tables.values()]

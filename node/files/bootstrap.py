@@ -415,8 +415,4 @@ async def _adopt_snapshot(
             )
         await wait_for_result(lambda done: backend.install(file.path, done))
         log.info("finished an interrupted snapshot installation", extra={"index": wanted})
-    newest = snapshotter.newest()
-    if newest is not None:
-        # The WAL does not reference these files, so the leader may resend the same snapshot. The
-        # old file may be damaged by then, and must not be installed in place of the new one.
-        snapshotter.purge(newest.index)
+    snapshotter.purge()

@@ -42,6 +42,12 @@ log = logging.getLogger("esker.leases")
 
 _REVOKES_MAX = 100
 """Maximum revokes in flight. At 10 sweeps a second, this allows 1000 revokes a second."""
+_KEYS_MAX = 3000
+"""No more leases are revoked while those in flight have this many keys, because every other write
+waits behind them in the log.
+"""
+_FEW_KEYS = 10
+"""A lease with no more keys is exempt, so that a dead client's lock does not wait for them."""
 _CHECKPOINT_MS = 500
 _CHECKPOINTS_MAX = 500
 """Every 500 ms the leader proposes the checkpoints that are due, at most 500 per entry."""
@@ -109,7 +115,7 @@ class LeaseClock(Feature):
       revoked, or when its expiry is no longer certain.
     - `_proved_pauses`: the pause count when a quorum last confirmed this member's leadership.
     - `_overdue`: the leases that have expired while this member was stopped (`downtime.py`).
-    - `_revoking`: the number of revokes in flight.
+    - `_revoking`: the number of revokes in flight. `_revoking_keys`: the keys that they delete.
     """
 
     def __init__(
@@ -132,7 +138,7 @@ class LeaseClock(Feature):
         late_ms = max(_LATE_HEARTBEATS * config.heartbeat_interval, _LATE_MS)
         self._time = RunningTime(seconds, late_ms, self._paused)
         self._checkpoint_at = self._proved_pauses = 0
-        self._revoking = 0
+        self._revoking = self._revoking_keys = 0
         self._lessor.grant_observers.append(self._granted)
         self._lessor.revoke_observers.append(self._revoked)
         replica.role_observers.append(self.role_changed)
@@ -259,8 +265,20 @@ class LeaseClock(Feature):
         request timeout, or at the next sweep if Raft has dropped it, as during a transfer.
         """
         retry_ms = int(self._consensus.request_timeout * 1000)
-        found = self.expiry.expired(now, _REVOKES_MAX - self._revoking, retry_ms)
         term = self.term
+        found: dict[int, int] = {}
+        for number in self.expiry.expired(now, _REVOKES_MAX - self._revoking, retry_ms):
+            keys = len(self._lessor.get(number).keys)
+            if keys > _FEW_KEYS and self._revoking_keys >= _KEYS_MAX and not self.is_catching_up:
+                self.expiry.retry_now(number, now)  # It goes behind the other expired leases.
+                continue
+            found[number] = keys
+            self._revoking += 1
+            self._revoking_keys += keys
+
+        def ended(number: int) -> None:
+            self._revoking -= 1
+            self._revoking_keys -= found[number]
 
         def proved(error: object) -> None:
             reused = self._reused_ids()
@@ -270,10 +288,10 @@ class LeaseClock(Feature):
                     request = LeaseExpireRequest(number, term)
                     self._consensus.propose_now(request, partial(revoked, number))
                 else:
-                    self._revoking -= 1
+                    ended(number)
 
         def revoked(number: int, result: object) -> None:
-            self._revoking -= 1
+            ended(number)
             if isinstance(result, errors.NotLeader):
                 self.expiry.retry_now(number, self.now())
             elif isinstance(result, Exception):
@@ -282,7 +300,6 @@ class LeaseClock(Feature):
                 self.expired_total += 1
 
         if found:
-            self._revoking += len(found)
             self._consensus.linearizable(proved)
 
     def _write_checkpoints(self, now: int) -> None:

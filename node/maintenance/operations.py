@@ -102,7 +102,7 @@ class MaintenanceOperations:
     async def _current_view(self) -> View:
         """Return a view that includes at least every entry applied so far."""
         await wait_for_callback(self._backend.force_commit)
-        return self._backend.snapshot("hash")
+        return self._backend.snapshot()
 
     async def hash(self) -> int:
         """Return the CRC-32 of all tables as of the last commit. Only tests can compare it between

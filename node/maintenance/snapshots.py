@@ -1,7 +1,7 @@
 """Converts the database to etcd's format while a client downloads it.
 
 A thread reads one commit in place, so a snapshot needs no disk space of its own. But meanwhile,
-LMDB cannot reuse that commit's pages, and a slow client makes the file grow.
+the file grows with the writes, and the backend ends a download that is too slow for them.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 
-from esker.mvcc.errors import BackendFailed, CorruptionError
+from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.files.etcd_files.convert import etcd_snapshot
 from esker.node.runtime.callbacks import wait_for_callback
@@ -24,7 +24,7 @@ log = logging.getLogger("esker.maintenance")
 SNAPSHOTS_MAX = 4
 """Maximum concurrent downloads."""
 RESERVE_BYTES = 64 << 20
-"""The room that a download must leave. The member stops if it cannot extend its files."""
+"""The room that a download needs. Each one that is cancelled may have taken a little of it."""
 _NO_ROOM = "the member has too little room for the writes that arrive during a snapshot"
 
 Piece = tuple[bytes, int]
@@ -46,9 +46,10 @@ class Snapshots:
         """
         if self._count >= SNAPSHOTS_MAX:
             raise TooManyRequests
+        if self._backend.room() < RESERVE_BYTES:
+            raise CopyFailed(_NO_ROOM)
         self._count += 1
         pieces = self._pieces()
-        guard = asyncio.create_task(self._guard(pieces))
         converting: asyncio.Future[Piece | None] = asyncio.Future()
         try:
             await wait_for_callback(self._backend.force_commit)
@@ -56,15 +57,12 @@ class Snapshots:
             while piece := await converting:
                 converting = self._submit(next, pieces, None)  # This runs during the send.
                 yield piece
-            if guard.done():
-                raise CopyFailed(_NO_ROOM)
-        except (OSError, BackendFailed, CorruptionError) as error:
+        except (OSError, BackendFailed, CorruptionError, SnapshotExpired) as error:
             if isinstance(error, CorruptionError):
                 self._backend.damaged(error.reason)
             log.warning("failed to copy the database", extra={"error": str(error)})
             raise CopyFailed(str(error)) from error
         finally:
-            guard.cancel()
             converting.cancel()
             self._count -= 1
             await asyncio.shield(self._submit(pieces.close))
@@ -72,17 +70,13 @@ class Snapshots:
     def _pieces(self) -> Generator[Piece, None, None]:
         """Advance and close this only in the snapshot thread, so that the two never overlap."""
         with closing(self._backend.open_copy()) as copy:
-            yield from etcd_snapshot(copy.path, copy.head)
-
-    async def _guard(self, pieces: Generator[Piece, None, None]) -> None:
-        """Give up before the member runs out of room, even if the client has stopped reading. A
-        file that has grown must also leave room for the defragmentation that shrinks it again.
-        """
-        backend, before = self._backend, self._backend.size().size
-        while True:
-            size, in_use = backend.size()
-            if backend.room() < RESERVE_BYTES + (RESERVE_BYTES + in_use if size > before else 0):
-                break
-            await asyncio.sleep(0.1)
-        log.warning("ending a snapshot download", extra={"reason": _NO_ROOM})
-        self._submit(pieces.close)
+            pieces = etcd_snapshot(copy.path, copy.head)
+            with copy.reading():
+                # The converter has the file open, which must not wait for a stalled client.
+                copy.resources.callback(pieces.close)
+            while True:
+                with copy.reading():
+                    piece = next(pieces, None)
+                if piece is None:
+                    return
+                yield piece

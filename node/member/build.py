@@ -65,7 +65,7 @@ from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.wal.thread import WalThread
 
 SMALL_LOG_BYTES = 12 << 20
-"""The limit of the Raft log in the live compaction mode."""
+"""The usual limit of the Raft log in the live compaction mode."""
 TICK_MS_MAX = 100
 """Raft's clock also drives the sweeps, so it ticks this often even if heartbeats are rarer."""
 
@@ -340,6 +340,6 @@ class Builder:
             tick_seconds=heartbeat / ticks / 1e3,
             snapshot_count=config.snapshot_count,
             catch_up_entries=config.snapshot_catchup_entries,
-            log_bytes_max=SMALL_LOG_BYTES if config.stays_small else DriverConfig.log_bytes_max,
+            catch_up_bytes=SMALL_LOG_BYTES if config.stays_small else DriverConfig.catch_up_bytes,
             hasten_first_election=config.initial_election_tick_advance,
         )

@@ -139,6 +139,7 @@ def compose(
         scheduler=scheduler,
         fail=driver.fail,
     )
+    others = MemberForwarder(members, peer_rpc)
     features = [
         consensus,
         access,
@@ -147,7 +148,7 @@ def compose(
         replica.compactor,
         *(AutoCompactor(each, consensus, replica) for each in (by_space, by_retention) if each),
         *([by_space] if by_space else []),
-        AutoDefrag(config, consensus, database),
+        *([AutoDefrag(consensus, members, database, others)] if config.auto_compacts else []),
         SpaceAlarm(quota, consensus, applier.alarms, admission, peer_rpc),
         reports,
         diagnosis,
@@ -188,7 +189,7 @@ def compose(
         database=database,
         corruption_check=corruption_check,
         revision_times=RevisionTimes(times, consensus, lambda: replica.store.current_rev),
-        other_members=MemberForwarder(members, peer_rpc),
+        other_members=others,
         space_reports=reports,
         space_diagnosis=diagnosis,
         features=features,

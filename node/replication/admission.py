@@ -51,6 +51,8 @@ from esker.protocol.messages import (
 PUT_OVERHEAD_BYTES: Final = 256
 """The database space that a put takes beyond its key and value: metadata, revision and index."""
 GRANT_BYTES: Final = 64
+PAGE_OVERHEAD: Final = 2
+"""In pages, a row takes up to this many times its size. Only a commit shows how much."""
 
 DELAY_SECONDS_MIN: Final = 0.005
 DELAY_SECONDS_MAX: Final = 4.0
@@ -94,6 +96,8 @@ class Admission:
     """Validates requests. Without `pacing`, no write is delayed.
 
     - `full_observers`: called when this member runs out of quota, with the bytes that did not fit.
+    - `commit_observers`: called after a commit that `headroom` has asked for.
+    - `_is_committing`: such a commit is in progress.
     - `_delayed`: the number of requests that are waiting out a delay.
     """
 
@@ -101,6 +105,8 @@ class Admission:
         self, replica: Replica, quota: Quota, *, txn_ops_max: int, pacing: Pacing | None = None
     ) -> None:
         self.full_observers: list[Callable[[int], None]] = []
+        self.commit_observers: list[Callable[[], None]] = []
+        self._is_committing = False
         self._delayed = 0
         self._pacing = pacing
         self._replica = replica
@@ -192,8 +198,23 @@ class Admission:
         return self._quota.room(self._replica)
 
     def headroom(self) -> int:
-        """Like `room`, but never so little that deletes would have to take turns."""
-        return max(self.room(), self._quota.bytes // 100)
+        """The bytes of further rows that are sure to fit, however they fall on pages.
+
+        It is 0 only until the next commit, which this starts early if it could double the result.
+        At the quota, a little is always left, so that deletes do not have to take turns.
+        """
+        backend = self._replica.backend
+        room = max(self.room(), self._quota.bytes // 100, PAGE_OVERHEAD)
+        uncertain = (PAGE_OVERHEAD - 1) * backend.pending_bytes()
+        if 2 * uncertain > room and not self._is_committing:
+            self._is_committing = True
+            backend.force_commit(self._committed)
+        return max(0, room - uncertain) // PAGE_OVERHEAD
+
+    def _committed(self) -> None:
+        self._is_committing = False
+        for observer in self.commit_observers:
+            asyncio.get_running_loop().call_soon(observer)
 
     def _check_applied(self, _index: int) -> None:
         """Report a full quota if the entries just applied have added data.

@@ -43,9 +43,11 @@ _SMALL_BYTES: Final = 4096
 order.
 """
 _WINDOWS: Final = 8
-"""A member's write window is this part of the free space or of the memory budget, whichever is
-less, so that the windows of seven members fit in both.
+"""A member's write window is this part of the memory budget or of the bytes that are sure to fit
+in the quota, whichever is less, so that the windows of seven members fit in both.
 """
+_WINDOWS_BYTES_MAX: Final = 128 << 20
+"""All windows together take at most half of the Raft log's limit."""
 _SILENT_ELECTIONS: Final = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
 
@@ -119,12 +121,13 @@ class Consensus(Feature):
         self._access = access
         self._admission = admission
         self._request_bytes_max = config.max_request_bytes
-        self._memory_bytes = config.client_memory_bytes
+        self._memory_bytes = min(config.client_memory_bytes, _WINDOWS_BYTES_MAX)
         self._window = WriteWindow(self._is_window_full)
         self._election_seconds = config.election_timeout / 1e3
         self._led_at = loop.time()
         self._stopping = False
         replica.index_observers += self.reads.applied, self._entries_applied
+        admission.commit_observers.append(self._window.advance)
         replica.read_observers.append(self.reads.ready)
         replica.role_observers.append(self._role_changed)
 
@@ -218,8 +221,8 @@ class Consensus(Feature):
         return self._request_bytes_max
 
     def _is_window_full(self) -> bool:
-        size = self._proposals.size
-        return size > 0 and _WINDOWS * size >= min(self._memory_bytes, self._admission.headroom())
+        limit = min(self._memory_bytes, self._admission.headroom())
+        return _WINDOWS * self._proposals.size >= limit
 
     def _entries_applied(self, _index: int) -> None:
         if self._window:

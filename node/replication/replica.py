@@ -228,6 +228,9 @@ class Replica(Feature):
         """A copy of the database as of its last commit, for Raft to send to a lagging peer."""
         return await self._loop.run_in_executor(None, self._copy_state, self.backend)
 
+    def expect_snapshot(self) -> None:
+        self.backend.free_old_generation()
+
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:
         """Replace the state with a received database. Raft applies no entries in the meantime."""
         self.installing = True

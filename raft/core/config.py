@@ -38,14 +38,17 @@ class Config:
     """
 
     max_inflight: int = 512
-    """The maximum number of unacknowledged appends per peer."""
+    max_inflight_bytes: int = 32 * MIB
+    """The maximum number and size of the unacknowledged appends to one peer. Without the second,
+    a leader would copy its whole log into the send buffer of a peer that has fallen behind.
+    """
 
     max_apply_bytes: int = MIB
     """The maximum size of the committed entries handed out but not yet reported as applied."""
 
     max_uncommitted_bytes: int = 1024 * MIB
-    """The maximum size of a leader's uncommitted entries. Keeps a leader that has lost its quorum
-    from running out of memory.
+    """The maximum size of a leader's entries that wait to be committed or applied. Keeps a leader
+    that has lost its quorum from running out of memory.
     """
 
     applied: int = 0

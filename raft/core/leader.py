@@ -22,6 +22,7 @@ from esker.raft.core.errors import (
 from esker.raft.core.message import NOTICE, Message, MessageType
 from esker.raft.core.progress import Progress, ProgressState
 from esker.raft.core.raft import Raft
+from esker.raft.core.storage import entries_bytes
 from esker.raft.core.types import NONE, Entry, EntryType, Role
 
 # --- proposals
@@ -182,7 +183,7 @@ def send_append(
             context=context,
         )
     )
-    progress.sent_entries(len(entries))
+    progress.sent_entries(len(entries), entries_bytes(entries))
     progress.sent_commit = log.committed
     return True
 

@@ -34,11 +34,11 @@ class Progress:
     sent_commit       the highest commit index sent to the peer
     commit            the highest commit index that the peer has reported
     spare             the last commit reached its quorum before this peer responded
-    inflights         the last index of each unacknowledged append, ascending
-    max_inflight      the limit on `inflights`
+    inflights         the last index and the size of each unacknowledged append, ascending
+    inflight_bytes    the total of those sizes
     """
 
-    def __init__(self, *, next: int, max_inflight: int) -> None:
+    def __init__(self, *, next: int, max_inflight: int, max_inflight_bytes: int) -> None:
         self.match = 0
         self.next = next
         self.state = ProgressState.PROBE
@@ -48,8 +48,10 @@ class Progress:
         self.sent_commit = 0
         self.commit = 0
         self.spare = False
-        self.inflights: deque[int] = deque()
+        self.inflights: deque[tuple[int, int]] = deque()
+        self.inflight_bytes = 0
         self.max_inflight = max_inflight
+        self.max_inflight_bytes = max_inflight_bytes
 
     def become_probe(self) -> None:
         """Start probing after `match`, or after the pending snapshot if there is one."""
@@ -76,27 +78,33 @@ class Progress:
         self.pending_snapshot = 0
         self.state = state
         self.inflights.clear()
+        self.inflight_bytes = 0
 
     def is_paused(self) -> bool:
         return self.paused or self.state == ProgressState.SNAPSHOT
 
     def inflights_full(self) -> bool:
-        return len(self.inflights) >= self.max_inflight
+        return (
+            len(self.inflights) >= self.max_inflight
+            or self.inflight_bytes >= self.max_inflight_bytes
+        )
 
     def free_inflights(self, index: int) -> None:
         """Release the appends that the peer has acknowledged, up to `index`."""
         inflights = self.inflights
-        while inflights and inflights[0] <= index:
-            inflights.popleft()
+        while inflights and inflights[0][0] <= index:
+            _, size = inflights.popleft()
+            self.inflight_bytes -= size
 
-    def sent_entries(self, count: int) -> None:
-        """Record an append of `count` entries (possibly none), starting at `next`."""
+    def sent_entries(self, count: int, size: int) -> None:
+        """Record an append of `count` entries (possibly none) and `size` bytes, from `next` on."""
         if self.state == ProgressState.REPLICATE:
             if count:
                 self.next += count
                 last = self.next - 1
                 assert not self.inflights_full(), f"append up to {last} sent into a full window"
-                self.inflights.append(last)
+                self.inflights.append((last, size))
+                self.inflight_bytes += size
             # With a full window the leader still sends one empty append. Pausing keeps it from
             # sending another one for every message or tick.
             self.paused = self.inflights_full()
@@ -146,5 +154,6 @@ class Progress:
         if self.state != ProgressState.REPLICATE:
             assert not self.inflights, f"{len(self.inflights)} inflight in {self.state.name}"
         if self.inflights:
-            assert self.match < self.inflights[0]
-            assert self.inflights[-1] < self.next
+            assert self.match < self.inflights[0][0]
+            assert self.inflights[-1][0] < self.next
+        assert self.inflight_bytes == sum(size for _, size in self.inflights)

@@ -11,6 +11,7 @@ each role's message handlers, and `step` dispatches to them.
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable
 
@@ -50,7 +51,7 @@ class Raft:
     append_due          leader only: there are new entries or a new commit index for the next Ready
                         to send
     pending_conf_index  leader only: no configuration change is accepted until this index is applied
-    uncommitted_bytes   leader only: the size of its own uncommitted entries
+    uncommitted_bytes   leader only: the size of the entries not yet handed out to be applied
     disputed_term       the last term whose leader sent entries that conflict with committed ones
     restoring           snapshots that have replaced the log but are not applied yet, ascending
     messages            messages to send immediately
@@ -65,7 +66,7 @@ class Raft:
         self._logger = logger
         hard_state, conf_state = storage.initial_state()
         self.log = RaftLog(storage, hard_state, config.applied, config.max_apply_bytes)
-        self.tracker = Tracker(config.max_inflight)
+        self.tracker = Tracker(config.max_inflight, config.max_inflight_bytes)
         self.tracker.restore(conf_state, self.log.last_index() + 1)
         self.reads = ReadQueue()
         self.read_states: list[ReadState] = []
@@ -77,7 +78,6 @@ class Raft:
         self.pending_conf_index = 0
         self.append_due = False
         self.uncommitted_bytes = 0
-        self._uncommitted_first = 0
         self.disputed_term = 0
         self.heartbeat_elapsed = 0
         self.become_follower(max(self.term, config.floor.term), NONE)
@@ -147,10 +147,11 @@ class Raft:
         # The unapplied entries may include a configuration change. Rather than search them, wait
         # until all are applied before accepting another change.
         self.pending_conf_index = last
-        self.uncommitted_bytes = 0
-        self._uncommitted_first = last + 2
         self.note(f"is the leader, starting at index {last + 1}")
         self.log.append([Entry(self.term, last + 1, data=self.config.first_entry())])
+        # Count the inherited entries too, or each election would raise the limit.
+        waiting = self.log.entries(self.log.applying + 1, last + 2, sys.maxsize)
+        self.uncommitted_bytes = payload_bytes(waiting)
         self.append_due = True
 
     def follow(self, leader: int) -> None:
@@ -246,10 +247,9 @@ class Raft:
     # --- bookkeeping
 
     def count_committed(self, entries: list[Entry]) -> None:
-        """Subtract the leader's own newly committed `entries` from `uncommitted_bytes`."""
-        if self.role == Role.LEADER and self.uncommitted_bytes:
-            own = entries[max(0, self._uncommitted_first - entries[0].index) :]
-            self.uncommitted_bytes -= payload_bytes(own)
+        """Subtract the newly committed `entries` from `uncommitted_bytes`."""
+        if self.role == Role.LEADER:
+            self.uncommitted_bytes -= payload_bytes(entries)
 
     def check_invariants(self) -> None:
         self.log.check_invariants()

@@ -1,11 +1,4 @@
-"""MemoryStorage: the in-memory log that the core reads from.
-
-    list      [ dead │ first ............ last ]
-    index       start  first              last
-
-Deleting the head of a Python list copies the rest, so compacted ("dead") entries stay in the list
-until they make up half of it.
-"""
+"""MemoryStorage: the in-memory log that the core reads from."""
 
 from __future__ import annotations
 
@@ -48,15 +41,14 @@ class MemoryStorage:
     """The entries that the core has handed out. The caller appends them as it takes each Ready.
 
     The entry at `first_index() - 1` is compacted, but its term is still known. `size_bytes` is the
-    size of the live entries, including overhead.
+    size of the entries, including overhead.
     """
 
     def __init__(self) -> None:
         self._hard_state = HardState()
         self._snapshot = Snapshot()
         self._entries: list[Entry] = []
-        self._start = 1  # index of _entries[0]
-        self._first = 1  # index of the first live entry; _start <= _first <= last + 1
+        self._first = 1  # index of _entries[0]
         self._previous_term = 0  # term of the entry before _first
         self.size_bytes = 0
 
@@ -68,7 +60,7 @@ class MemoryStorage:
         return self._first
 
     def last_index(self) -> int:
-        return self._start + len(self._entries) - 1
+        return self._first + len(self._entries) - 1
 
     def term(self, index: int) -> int:
         """The term at `index`, for `first_index() - 1 <= index <= last_index()`.
@@ -81,7 +73,7 @@ class MemoryStorage:
             return self._previous_term
         if index > self.last_index():
             raise Unavailable(f"term of {index}, last index is {self.last_index()}")
-        return self._entries[index - self._start].term
+        return self._entries[index - self._first].term
 
     def entries(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
         """The entries in [lo, hi), as many as fit in `max_bytes` but at least one.
@@ -92,7 +84,7 @@ class MemoryStorage:
             raise EntriesCompacted(f"entries from {lo}, first index is {self._first}")
         if hi > self.last_index() + 1:
             raise Unavailable(f"entries up to {hi}, last index is {self.last_index()}")
-        return limit_bytes(self._entries[lo - self._start : hi - self._start], max_bytes)
+        return limit_bytes(self._entries[lo - self._first : hi - self._first], max_bytes)
 
     def snapshot(self) -> Snapshot:
         """The latest snapshot from which the stored log continues.
@@ -114,7 +106,7 @@ class MemoryStorage:
             entries = entries[self._first - entries[0].index :]
         if not entries:
             return
-        cut = entries[0].index - self._start
+        cut = entries[0].index - self._first
         assert cut <= len(self._entries), f"gap before {entries[0].index}"
         if cut < len(self._entries):
             self.size_bytes -= entries_bytes(self._entries[cut:])
@@ -127,7 +119,7 @@ class MemoryStorage:
         assert snapshot.index >= self._snapshot.index, f"snapshot {snapshot.index} is too old"
         self._snapshot = snapshot
         self._entries = []
-        self._start = self._first = snapshot.index + 1
+        self._first = snapshot.index + 1
         self._previous_term = snapshot.term
         self.size_bytes = 0
 
@@ -149,10 +141,7 @@ class MemoryStorage:
         if index < self._first:
             raise EntriesCompacted(f"compact {index}, first index is {self._first}")
         self._previous_term = self.term(index)
-        dropped = self._entries[self._first - self._start : index + 1 - self._start]
-        self.size_bytes -= entries_bytes(dropped)
+        count = index + 1 - self._first
+        self.size_bytes -= entries_bytes(self._entries[:count])
+        del self._entries[:count]
         self._first = index + 1
-        dead = self._first - self._start
-        if dead * 2 >= len(self._entries):
-            del self._entries[:dead]
-            self._start = self._first

@@ -22,14 +22,19 @@ class Tracker:
     votes     the responses to this member's vote requests in the current term
     """
 
-    def __init__(self, max_inflight: int) -> None:
+    def __init__(self, max_inflight: int, max_inflight_bytes: int) -> None:
         self.conf = ConfState()
         self.progress: dict[int, Progress] = {}
         self.votes: dict[int, bool] = {}
         self._max_inflight = max_inflight
+        self._max_inflight_bytes = max_inflight_bytes
 
     def new_progress(self, next_index: int) -> Progress:
-        return Progress(next=next_index, max_inflight=self._max_inflight)
+        return Progress(
+            next=next_index,
+            max_inflight=self._max_inflight,
+            max_inflight_bytes=self._max_inflight_bytes,
+        )
 
     def restore(self, conf: ConfState, next_index: int) -> None:
         """Adopt a configuration from a snapshot or from disk, and reset every Progress."""

@@ -19,6 +19,10 @@ from esker.raft.driver.wal_queue import WalQueue
 
 _CONF_CHANGE: Final = int(EntryType.CONF_CHANGE)
 _NOT_READ = (None, None)
+KEPT_BYTES_MAX: Final = 8 << 20
+"""Decoded requests are kept for this many bytes of entries. Later ones are decoded again when they
+are applied, so that a member that lags does not hold its backlog twice.
+"""
 
 
 class Applying:
@@ -31,6 +35,7 @@ class Applying:
     installing   the snapshot being installed, or None
     _waiting     the entries and snapshots to apply, oldest first
     _requests    (data, decoded request) for the entries above `applied` that came from a peer
+    _kept_bytes  the size of the entries that were added to `_requests` since it was last empty
     _begun       the first waiting entry is partially applied
     """
 
@@ -57,6 +62,7 @@ class Applying:
         self._configure = configure
         self._waiting: deque[Sequence[Entry] | Snapshot] = deque()
         self._requests: dict[int, tuple[bytes | None, object]] = {}
+        self._kept_bytes = 0
         self._begun = False
 
     # -- arrival
@@ -67,9 +73,14 @@ class Applying:
         Raises StepRejected if this version cannot decode one. Such an entry must stay out of the
         log: the member could not apply it, and would crash on every restart.
         """
+        if not self._requests:
+            self._kept_bytes = 0
         for index, entry in enumerate(entries, first):
             if index > self.applied:
-                self._requests[index] = entry.data, self._decode(entry, index)
+                request = self._decode(entry, index)
+                if self._kept_bytes < KEPT_BYTES_MAX:
+                    self._kept_bytes += len(entry.data)
+                    self._requests[index] = entry.data, request
 
     def _decode(self, entry: Entry, index: int) -> Any:
         machine, data = self._machine, entry.data

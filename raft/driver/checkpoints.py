@@ -6,27 +6,30 @@
 A snapshot marker is a WAL record saying that the state machine is durable up to its index. It also
 holds the term and the configuration at that index, which is why this module tracks configurations.
 The in-memory log keeps `catch_up_entries` entries before the marker for slightly lagging followers.
+
+No follower can make the log exceed its limit. One that needs more than that gets another snapshot.
+If this member's own state machine lags, the log cannot be compacted, and takes no more entries.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
-from esker.raft.core.storage import MemoryStorage
+from esker.raft.core.storage import MemoryStorage, entries_bytes
 from esker.raft.core.types import ConfState, Snapshot
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.wal_queue import WalQueue
 
 PAUSE_SECONDS = 30.0
-"""How long log compaction stays paused after a snapshot is sent. The receiver needs the entries
-that follow the snapshot, or it would immediately need another one.
+"""How long the log may stay long after a snapshot is sent. The receiver needs the entries that
+follow the snapshot, or it would immediately need another one.
 """
-SENDING_MAX = 16
-"""The maximum number of concurrent outgoing snapshots. Each one pins old database pages, and thus
-disk space, until it is sent.
-"""
+ENTRY_OBJECT_BYTES: Final = 200
+"""The memory that an entry takes as a Python object. It outweighs the data of a small one."""
 
 
 class Checkpoints:
@@ -35,9 +38,10 @@ class Checkpoints:
         marker <= the state machine's durable index <= applied index <= last index
 
     _marker         the index of the latest marker in the WAL
+    _marked_bytes   the size of the in-memory entries up to the marker
     _conf_states    (index, configuration) pairs, ascending; the first was in effect at the marker
-    _sending        the members that are being sent a snapshot
-    _paused_until   the in-memory log is not compacted before this time
+    _sending        the number of snapshots that are being sent
+    _paused_until   until this time, a follower may need the entries after its snapshot
     """
 
     def __init__(
@@ -57,11 +61,12 @@ class Checkpoints:
         self._storage = storage
         self._wal = wal
         self._marker = storage.first_index() - 1
+        self._marked_bytes = 0
         self._conf_states = [(applied, storage.initial_state()[1])]
         self._config = config
         self._now = now
         self._context_at = context_at
-        self._sending: set[int] = set()
+        self._sending = 0
         self._paused_until = 0.0
 
     # -- configurations
@@ -78,71 +83,96 @@ class Checkpoints:
     def installed(self, snapshot: Snapshot) -> None:
         """Start over from a received snapshot, which has replaced the state and both logs."""
         self._marker = snapshot.index
+        self._marked_bytes = 0
         self._conf_states = [(snapshot.index, snapshot.conf_state)]
         self._wal.release(snapshot.index + 1)
 
     # -- outgoing snapshots
 
-    def begin_sending(self, member: int) -> bool:
-        """Return whether a snapshot may be sent to `member` now.
+    def begin_sending(self) -> None:
+        """Keep as many entries as `log_bytes_max` allows, until `ended_sending`."""
+        self._sending += 1
 
-        If so, log compaction is paused until PAUSE_SECONDS after `ended_sending`.
-        """
-        if member in self._sending or len(self._sending) >= SENDING_MAX:
-            return False
-        self._sending.add(member)
-        return True
-
-    def ended_sending(self, member: int) -> None:
-        """Record that the snapshot transfer to `member` has succeeded or failed."""
-        self._sending.discard(member)
-        self._paused_until = self._now() + PAUSE_SECONDS
-
-    @property
-    def _may_truncate(self) -> bool:
-        return not self._sending and self._now() >= self._paused_until
+    def ended_sending(self, ok: bool) -> None:
+        """Record that a snapshot transfer has succeeded or failed."""
+        self._sending -= 1
+        if ok:
+            self._paused_until = self._now() + PAUSE_SECONDS
 
     # -- length
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the log takes."""
+        storage = self._storage
+        count = storage.last_index() + 1 - storage.first_index()
+        return storage.size_bytes + ENTRY_OBJECT_BYTES * count
+
+    @property
+    def _is_replaced(self) -> bool:
+        """Whether a received snapshot has replaced the log, and is not installed yet."""
+        return self._marker < self._storage.first_index() - 1
+
+    @property
+    def _unmarked_bytes(self) -> int:
+        return self.size_bytes - (0 if self._is_replaced else self._marked_bytes)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the entries that cannot be compacted yet have reached the log's limit."""
+        return self._unmarked_bytes >= self._config.log_bytes_max
+
+    def can_shrink(self, commit: int) -> bool:
+        """Whether waiting for the state machine would make room. Otherwise only a commit would."""
+        return self._marker < commit
 
     def shorten(self, durable_index: int) -> None:
         """Write a snapshot marker if one is due, and compact the in-memory log.
 
         The state machine is durable up to `durable_index`.
         """
+        if self._is_replaced:
+            return
         if self._marker_due(durable_index):
-            while len(self._conf_states) > 1 and self._conf_states[1][0] <= durable_index:
-                del self._conf_states[0]
-            self._marker = durable_index
-            marker = self._storage.create_snapshot(durable_index, self._conf_states[0][1])
-            self._wal.mark(msgspec.structs.replace(marker, context=self._context_at(marker.index)))
-        if self._may_truncate:
-            self._truncate()
+            self._mark(durable_index)
+        config = self._config
+        if self._sending or self._now() < self._paused_until:
+            self._shrink_to(config.log_bytes_max)
+        else:
+            self._compact(self._marker - config.catch_up_entries)
+            self._shrink_to(config.catch_up_bytes)
 
     def _marker_due(self, durable_index: int) -> bool:
-        if durable_index < self._storage.first_index():
-            # A received snapshot is still being installed, so there is no durable state to mark.
-            return False
-        if durable_index - self._marker >= self._config.snapshot_count:
-            return True
-        return durable_index > self._marker and self._too_long() and self._may_truncate
+        count = durable_index - self._marker
+        is_large = self._unmarked_bytes > self._config.catch_up_bytes // 2
+        return count >= self._config.snapshot_count or (count > 0 and is_large)
 
-    def _truncate(self) -> None:
-        """Compact the in-memory log, keeping `catch_up_entries` entries before the marker.
+    def _mark(self, index: int) -> None:
+        while len(self._conf_states) > 1 and self._conf_states[1][0] <= index:
+            del self._conf_states[0]
+        newly_marked = self._storage.entries(self._marker + 1, index + 1, sys.maxsize)
+        self._marked_bytes += entries_bytes(newly_marked) + ENTRY_OBJECT_BYTES * len(newly_marked)
+        self._marker = index
+        marker = self._storage.create_snapshot(index, self._conf_states[0][1])
+        self._wal.mark(msgspec.structs.replace(marker, context=self._context_at(index)))
 
-        If the log exceeds `log_bytes_max`, keep at most half as many entries as it has now.
-        """
-        first = self._storage.first_index()
-        keep = self._config.catch_up_entries
-        if self._too_long():
-            keep = min(keep, (self._storage.last_index() - first) // 2)
-        if self._marker - keep >= first:
-            self._storage.compact(self._marker - keep)
+    def _shrink_to(self, limit: int) -> None:
+        """Drop the oldest entries until the log fits in `limit` bytes, up to the marker."""
+        excess = self.size_bytes - limit
+        index = self._storage.first_index() - 1
+        while excess > 0 and index < self._marker:
+            index += 1
+            excess -= entries_bytes(self._storage.entries(index, index + 1, 0)) + ENTRY_OBJECT_BYTES
+        self._compact(index)
 
-    def _too_long(self) -> bool:
-        return self._storage.size_bytes > self._config.log_bytes_max
+    def _compact(self, index: int) -> None:
+        if index >= self._storage.first_index():
+            before = self.size_bytes
+            self._storage.compact(index)
+            self._marked_bytes -= before - self.size_bytes
 
     def check_invariants(self) -> None:
         indexes = [index for index, _ in self._conf_states]
         assert indexes == sorted(indexes), f"configurations at {indexes}"
         assert all(index > self._marker for index in indexes[1:]), (self._marker, indexes)
-        assert len(self._sending) <= SENDING_MAX, self._sending
+        assert self._sending >= 0 and self._marked_bytes >= 0, (self._sending, self._marked_bytes)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from esker.raft.core.config import Config
+from esker.raft.core.config import MIB, Config
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,7 +25,11 @@ class DriverConfig:
     """After startup, campaign within a few ticks if a quorum is reachable and there is no leader,
     instead of waiting for the election timeout.
     """
-    log_bytes_max: int = 256 * 1024 * 1024
-    """A soft limit on the in-memory log. Above it, markers are written sooner and fewer catch-up
-    entries are kept.
+    catch_up_bytes: int = 128 * MIB
+    """The size of the in-memory log beyond which fewer catch-up entries are kept. A marker is
+    written whenever the log has grown by half of this.
+    """
+    log_bytes_max: int = 256 * MIB
+    """The limit of the in-memory log. It gets this long only while a follower needs the entries
+    after a snapshot, or while entries wait to be committed or applied.
     """

@@ -104,6 +104,7 @@ class RaftDriver:
             runner,
             self._applying,
             wal=queue,
+            checkpoints=checkpoints,
             outbox=outbox,
             install=self._install,
         )
@@ -251,7 +252,7 @@ class RaftDriver:
         """Replace the state with a received snapshot."""
         log.info("installing a snapshot of index %d", snapshot.index)
         await self._machine.install_snapshot(snapshot, self._snapshots.path(snapshot))
-        await asyncio.to_thread(self._snapshots.purge, snapshot.index)
+        await asyncio.to_thread(self._snapshots.purge)
         self._applying.installed(snapshot)
         self._checkpoints.installed(snapshot)
         self._node.applied(snapshot.index)

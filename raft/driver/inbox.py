@@ -17,7 +17,7 @@ from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.driver.state_machine import StateMachine
 from esker.raft.net.throttle import ThrottledWarnings
 from esker.raft.net.transport import CallFailed, SnapshotSink
-from esker.raft.wal.snapshotter import Snapshotter
+from esker.raft.wal.snapshotter import NoRoom, Snapshotter
 
 log = logging.getLogger("esker.raft")
 
@@ -62,6 +62,8 @@ class Inbox:
         """Pass a message to the core. Invalid ones are logged and dropped."""
         if not self._runner.running:
             return
+        if message.entries and not self._handler.has_room_for(message):
+            return  # As if it were lost. The leader resends an append with its next heartbeat.
         kind = message.type
         try:
             if message.term > self._handler.term + TERM_LEAP_MAX:
@@ -76,7 +78,8 @@ class Inbox:
             elif kind == MessageType.READ_INDEX:
                 self._outbox.forwarded_by(message.sender)
             elif kind == MessageType.SNAPSHOT:
-                self._hit("install.after_receive")
+                self._snapshot_received(message)
+                return
             self._node.step(message)
         except StepRejected as error:
             self._warnings.warn(f"rejected a message from member {message.sender:x}: {error}")
@@ -86,6 +89,17 @@ class Inbox:
             self._runner.fail(error)
         else:
             self._runner.wake()
+
+    def _snapshot_received(self, message: Message) -> None:
+        """Pass a snapshot to the core, and delete its file unless the core wants it installed."""
+        self._hit("install.after_receive")
+        assert message.snapshot is not None, "a SNAPSHOT message without its snapshot"
+        # The file is gone if another transfer has begun since it was complete.
+        if self._snapshots.files_of(message.snapshot.index):
+            self._node.step(message)
+            self._runner.wake()
+        if not self._node.raft.restoring:
+            self._snapshots.purge()
 
     def unreachable(self, member: int) -> None:
         """Tell the core that messages to `member` were lost."""
@@ -110,12 +124,18 @@ class Inbox:
         self._runner.wake()
 
     def begin_snapshot(self, message: Message, size: int) -> SnapshotSink:
-        """Open a file to receive the `size` bytes of the snapshot that `message` announces."""
+        """Open a file to receive the `size` bytes of the snapshot that `message` announces.
+
+        Raises OSError, or NoRoom if the file does not fit, or would be the second one.
+        """
         snapshot, sender = message.snapshot, message.sender
         assert snapshot is not None, "a SNAPSHOT message without its snapshot"
+        if self._node.raft.restoring:
+            raise NoRoom("an earlier snapshot is still being installed")
         text = "receiving a snapshot of index %d (%d bytes) from member %x"
         log.info(text, snapshot.index, size, sender)
         self._hit("install.before_receive")
+        self._machine.expect_snapshot()
         return self._snapshots.begin(snapshot, size)
 
     def snapshot_sent(self, member: int, ok: bool) -> None:

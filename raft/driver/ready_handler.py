@@ -14,11 +14,13 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 from esker.raft.core.errors import ProposalDropped
+from esker.raft.core.message import Message, MessageType
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.ready import Ready, WalJob
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import NONE, Role, Snapshot
 from esker.raft.driver.applying import Applying
+from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.outbox import Outbox
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.state_machine import StateMachine
@@ -42,6 +44,7 @@ class ReadyHandler:
         applying: Applying,
         *,
         wal: WalQueue,
+        checkpoints: Checkpoints,
         outbox: Outbox,
         install: Callable[[Snapshot], Coroutine[Any, Any, None]],
     ) -> None:
@@ -55,11 +58,23 @@ class ReadyHandler:
         self._machine = machine
         self._runner = runner
         self._wal = wal
+        self._checkpoints = checkpoints
         self._outbox = outbox
         self._applying = applying
         self._install = install
         self._proposals: list[bytes] = []
         self._ids: list[int] = []
+
+    def has_room_for(self, message: Message) -> bool:
+        """Whether the log may take the entries in a peer's message.
+
+        A follower's log may be full of entries that only the next one commits. It then exceeds
+        its limit, but by no more than the leader's does.
+        """
+        if not self._checkpoints.is_full:
+            return True
+        is_append = message.type == MessageType.APPEND
+        return is_append and not self._checkpoints.can_shrink(self._applying.commit)
 
     def propose(self, data: bytes, request_id: int) -> None:
         """Queue `data`, to be proposed in one batch at the end of this loop iteration."""
@@ -77,6 +92,9 @@ class ReadyHandler:
     def _propose(self) -> None:
         proposals, self._proposals = self._proposals, []
         ids, self._ids = self._ids, []
+        if self._checkpoints.is_full:
+            self._machine.dropped(ids, proposals)
+            return
         for start, end in batches(proposals, self._node.raft.config.max_message_bytes):
             try:
                 self._node.propose(proposals[start:end])

@@ -17,11 +17,21 @@ from esker.raft.net.transport import Transport
 
 log = logging.getLogger("esker.raft")
 
+SENDING_MAX = 16
+"""The maximum number of concurrent transfers, each of which needs buffers and a thread."""
+RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.1, 5.0
+"""The pause after a failed transfer, which doubles each time. The core would retry with every
+heartbeat, even if the follower's disk stays full for days.
+"""
+
 
 class SnapshotSender:
     """Opens a snapshot of the state for each SNAPSHOT message, and hands both to the transport.
 
     That snapshot is newer than the one the core named, so the message is updated to match.
+
+    _sending  the members that are being sent a snapshot
+    _retries  for each member whose last transfer failed: (the pause, when it ends)
     """
 
     def __init__(
@@ -37,6 +47,8 @@ class SnapshotSender:
         self._checkpoints = checkpoints
         self._node = node
         self._runner = runner
+        self._sending: set[int] = set()
+        self._retries: dict[int, tuple[float, float]] = {}
 
     def send(self, message: Message) -> None:
         """Open a snapshot in the background and send it with `message`."""
@@ -44,7 +56,12 @@ class SnapshotSender:
 
     def ended(self, member: int, ok: bool) -> None:
         """Record the outcome of the transfer to `member`."""
-        self._checkpoints.ended_sending(member)
+        self._sending.remove(member)
+        self._checkpoints.ended_sending(ok)
+        pause, _ = self._retries.pop(member, (0.0, 0.0))
+        if not ok:
+            pause = min(max(2 * pause, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)
+            self._retries[member] = pause, self._runner.now() + pause
         self._report(member, ok)
 
     def _report(self, member: int, ok: bool) -> None:
@@ -54,9 +71,13 @@ class SnapshotSender:
 
     async def _send(self, message: Message) -> None:
         member = message.to
-        if not self._checkpoints.begin_sending(member):
+        _, retry_at = self._retries.get(member, (0.0, 0.0))
+        is_busy = member in self._sending or len(self._sending) >= SENDING_MAX
+        if is_busy or self._runner.now() < retry_at:
             self._report(member, False)
             return
+        self._sending.add(member)
+        self._checkpoints.begin_sending()
         try:
             source = await self._machine.open_snapshot()
         except OSError as error:

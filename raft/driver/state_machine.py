@@ -14,7 +14,7 @@ from esker.raft.net.transport import SnapshotSource
 class CommittedEntry(msgspec.Struct, gc=False):
     """A committed entry to apply. `data` is empty in a new leader's first entry.
 
-    `request` is the decoded `data` if the entry arrived from a peer, and None otherwise.
+    `request` is the decoded `data`, or None if the state machine has to decode it.
     """
 
     index: int
@@ -87,6 +87,9 @@ class StateMachine(Protocol):
 
         Raises OSError if that is not possible now; the driver retries later.
         """
+
+    def expect_snapshot(self) -> None:
+        """A snapshot is about to be received. Free any disk space that readers hold."""
 
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:
         """Replace the state with the file at `path`. No entries are applied in the meantime."""

@@ -38,7 +38,8 @@ class Acceptor:
     """The connections that peers have opened to this member.
 
     `_handshakes` holds those still in their handshake, oldest first. `_open` holds at most one per
-    member and kind: a new message stream replaces the old one, which is or soon will be broken.
+    member and kind: a new message stream replaces the old one, which is or soon will be broken. A
+    new snapshot ends another member's, which comes from an earlier leader.
 
     After each handshake, `accepted(transport, hello, rest)` must set the transport's protocol.
     `rest` is the data that followed the handshake.
@@ -76,6 +77,9 @@ class Acceptor:
         key = hello.sender, hello.kind
         if key in self._open:
             self._open[key].abort()
+        for (_, kind), other in self._open.items():
+            if kind == hello.kind == StreamKind.SNAPSHOT:
+                other.abort()
         self._open[key] = transport
         self._accepted(transport, hello, rest)
 

@@ -12,8 +12,7 @@ This package cannot read the database, so the file name carries a checksum. Afte
 member uses a file only if it is `intact`, and deletes the others. A running member has just
 verified its files, so it installs them without rereading them.
 
-Another leader may send the same state with different bytes, resulting in two files. The first one
-stays, because its installation may have started; both are deleted once it completes.
+Each file is as large as a database, so a member receives and keeps only one at a time.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ _TEMPORARY = ".snap.tmp"
 
 
 class NoRoom(RaftError):
-    """There is not enough disk space for the snapshot. Nothing was written."""
+    """The snapshot does not fit on the disk, or another is in its place. Nothing was written."""
 
 
 class DamagedSnapshot(RaftError):
@@ -61,8 +60,7 @@ class SnapshotFile(NamedTuple):
 class Snapshotter:
     """The directory of received snapshots. All methods block.
 
-    `_receiving` maps temporary file names to the transfers in progress, each of which may be used
-    by one thread at a time.
+    `_is_receiving` says that a transfer is in progress. One thread at a time may use its writer.
     """
 
     def __init__(
@@ -85,7 +83,7 @@ class Snapshotter:
         self._make_room = make_room
         self._disk = disk
         self._path = path
-        self._receiving: dict[str, SnapshotWriter] = {}
+        self._is_receiving = False
         if not disk.exists(path):
             disk.make_dir(path)
             disk.sync_dir(path.rpartition("/")[0] or "/")
@@ -96,19 +94,18 @@ class Snapshotter:
     def begin(self, snapshot: Snapshot, size: int = 0) -> SnapshotWriter:
         """A writer for a file of `size` bytes (0 if unknown). Raises NoRoom or OSError.
 
-        An earlier transfer of the same snapshot is aborted.
+        Complete files are deleted, so Raft must not depend on one.
         """
+        if self._is_receiving:
+            raise NoRoom("another snapshot is being received")
+        self.purge()
         self._make_room(size)
         free = self._disk.free_bytes(self._path)
         if size > free:
             raise NoRoom(f"the snapshot needs {size} bytes, but only {free} are free")
-        name = f"{snapshot.index:016x}-{snapshot.term:x}{_TEMPORARY}"
-        earlier = self._receiving.get(name)
-        if earlier is not None:
-            earlier.abort()
-        temporary = f"{self._path}/{name}"
+        temporary = f"{self._path}/{snapshot.index:016x}-{snapshot.term:x}{_TEMPORARY}"
         writer = SnapshotWriter(self, self._disk, temporary, snapshot)
-        self._receiving[name] = writer
+        self._is_receiving = True
         return writer
 
     def path(self, snapshot: Snapshot) -> str:
@@ -118,7 +115,7 @@ class Snapshotter:
         return files[0].path
 
     def files_of(self, index: int) -> list[SnapshotFile]:
-        """The complete snapshots at `index`. Different leaders may each have sent one."""
+        """The complete snapshots at `index`. Earlier releases may have left several."""
         return [file for file in self.files() if file.index == index]
 
     def intact(self, file: SnapshotFile) -> bool:
@@ -140,14 +137,9 @@ class Snapshotter:
                 found.append(SnapshotFile(index, crc, f"{self._path}/{name}"))
         return found
 
-    def newest(self) -> SnapshotFile | None:
-        """The complete snapshot with the highest index, or None."""
-        files = self.files()
-        return files[-1] if files else None
-
-    def purge(self, index: int) -> None:
-        """Delete the complete snapshots up to `index`. Later ones may still be needed."""
-        dead = [file for file in self.files() if file.index <= index]
+    def purge(self) -> None:
+        """Delete the complete snapshots."""
+        dead = self.files()
         for file in dead:
             self._disk.remove(file.path)
         if dead:
@@ -156,10 +148,7 @@ class Snapshotter:
     def _publish(self, temporary: str, snapshot: Snapshot, crc: int) -> None:
         self._disk.rename(temporary, f"{self._path}/{snapshot.index:016x}-{crc:08x}.snap.db")
         self._disk.sync_dir(self._path)
-        self._forget(temporary)
-
-    def _forget(self, temporary: str) -> None:
-        self._receiving.pop(temporary.rpartition("/")[2], None)
+        self._is_receiving = False
 
 
 class SnapshotWriter:
@@ -224,9 +213,11 @@ class SnapshotWriter:
             return
         self._file.close()
         self._file = None
-        self._owner._forget(self._temporary)
-        if self._disk.exists(self._temporary):
-            self._disk.remove(self._temporary)
+        try:
+            if self._disk.exists(self._temporary):
+                self._disk.remove(self._temporary)
+        finally:
+            self._owner._is_receiving = False
 
     def _open_file(self) -> DiskFile:
         if self._file is None:

@@ -361,7 +361,7 @@ def _reopen_last(disk: Disk, path: str, replay: Replay, size_min: int) -> Segmen
         size = max(file.size(), size_min)
         if replay.torn is not None:
             _log.warning("wal: torn tail cut: file=%s %s", name, replay.torn)
-            _keep_broken(disk, name)
+            _keep_broken(disk, path, name)
             file.truncate(replay.end)
         file.preallocate(size)
         file.sync()
@@ -399,12 +399,12 @@ def _lock(disk: Disk, path: str) -> DiskLock:
         raise WalLocked(f"another process uses {path}") from error
 
 
-def _keep_broken(disk: Disk, path: str) -> None:
-    """Durably copy a segment's records to `<path>.broken`, replacing any older copy."""
-    broken = path + ".broken"
-    if disk.exists(broken):
-        disk.remove(broken)
-    with closing(disk.open(broken, create=True)) as copy:
+def _keep_broken(disk: Disk, directory: str, path: str) -> None:
+    """Durably copy a segment's records to `<path>.broken`, in place of any segment's older copy."""
+    for name in disk.list(directory):
+        if name.endswith(".broken"):
+            disk.remove(f"{directory}/{name}")
+    with closing(disk.open(path + ".broken", create=True)) as copy:
         copy.write_at(0, disk.read(path).rstrip(b"\0"))
         copy.sync()
 

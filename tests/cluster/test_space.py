@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+import esker
 from tests.cluster import eskerctl
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.harness import Cluster, wait_until
@@ -54,6 +56,33 @@ def test_history_never_fills_the_quota_with_the_default_settings(new_cluster) ->
     for member in cluster:
         assert not member.client.alarms()
         assert int(member.client.status()["dbSizeInUse"]) < QUOTA_BYTES
+
+
+@pytest.mark.gate
+async def test_concurrent_writers_do_not_overshoot_the_quota(new_cluster) -> None:
+    """Each of these values takes two pages, which shows only once it is committed."""
+    (member,) = await asyncio.to_thread(new_cluster(1, quota_backend_bytes=QUOTA_BYTES).start)
+    async with esker.connect(member.endpoint, timeout=60) as kv:
+        puts = (kv.put(b"%d" % number, bytes(4100)) for number in range(1000))
+        results = await asyncio.gather(*puts, return_exceptions=True)
+        assert any(isinstance(each, esker.client.NoSpace) for each in results)
+    member.client.defragment()
+    assert 0.9 < int(member.client.status()["dbSizeInUse"]) / QUOTA_BYTES < 1.02
+
+
+def test_busy_members_shrink_their_files(new_cluster) -> None:
+    cluster = new_cluster(3).start()
+    client = cluster[0].client
+    for _ in range(24):
+        client.put(b"large", bytes(1 << 20))
+    client.compact(client.revision(), physical=True)
+
+    def are_small() -> bool:
+        for _ in range(20):
+            client.put(b"heartbeat", b"")
+        return all(int(each.client.status()["dbSize"]) < 8 << 20 for each in cluster)
+
+    wait_until("the files have shrunk", are_small)
 
 
 @pytest.mark.gate

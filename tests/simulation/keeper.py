@@ -111,7 +111,7 @@ class Keeper:
             now = self.cluster.loop.time()
             for member in list(self.cluster.members.values()):
                 if evidence := self.evidence.get(member.name):
-                    evidence.check(self.history, may_be_full="no space" in self.options.faults)
+                    evidence.check(self.history, may_be_full=self.options.fills_disks)
                 if member.down and member.name not in self._retired:
                     self._keep_one(member, now)
             if now >= self._churn_at:
@@ -260,7 +260,7 @@ class Keeper:
             member.kill_at = None
             if not member.down:
                 member.disk.cut_at = None
-            member.slowness = 1.0
+            member.slowness = member.commit_slowness = 1.0
             member.disk.sync_error = member.disk.write_error = None
             member.disk.free = ROOM
 

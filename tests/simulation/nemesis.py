@@ -9,6 +9,7 @@ import asyncio
 import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from random import Random
 from typing import Any
 
@@ -224,7 +225,55 @@ class Nemesis:
                 if member.serving and member.parts.consensus.applied_index < log.first_index() - 1:
                     cut.cancel()
 
+    async def _slow_receiver(self) -> Any:
+        """Make a follower need a snapshot, and take seconds for it."""
+        slow = self.cluster.network.slow_receivers
+        slow.update(dict.fromkeys(self.cluster.members, self.random.choice((0.3, 2.0))))
+        result = await self._leave_behind()
+        await asyncio.sleep(self._seconds())
+        slow.clear()
+        return result
+
+    async def _slow_download(self) -> Any:
+        """Read a member's database until it gives up on the reader."""
+        member = self.cluster.some()
+        if member is None:
+            return False
+        reader = member.parts.replica.backend.open_reader()  # type: ignore[attr-defined]
+        with closing(reader):
+            if self.random.random() < 0.5:
+                await self.keeper.at(
+                    member, "defragment", lambda parts: parts.database.defragment()
+                )
+            while not reader.expired:  # noqa: ASYNC110 - no event to wait for
+                await asyncio.sleep(0.1)
+        return None
+
     # -- disks
+
+    async def _slow_database(self) -> Any:
+        """Slow down a member's commits, but not its WAL, so that it acknowledges entries that it
+        cannot apply.
+        """
+        member = self.cluster.some()
+        if member is None:
+            return False
+        member.commit_slowness = 1000.0
+        await asyncio.sleep(2 * self._seconds())
+        member.commit_slowness = 1.0
+        return None
+
+    async def _no_room_for_a_snapshot(self) -> Any:
+        leader = self.cluster.leader
+        member = self.cluster.some(each for each in self.cluster.living() if each is not leader)
+        if leader is None or member is None:
+            return False
+        await self._outrun(member, leader)
+        self.keeper.hurt[member.name] = "no space"
+        member.disk.free = 100
+        await asyncio.sleep(4.0)
+        member.disk.free = ROOM
+        return None
 
     async def _slow_disk(self) -> Any:
         member = self.cluster.some()

@@ -29,6 +29,7 @@ from typing import Any, NamedTuple
 
 from tests.simulation import (
     planted_bugs,
+    planted_footprint,
     planted_grpc,
     planted_permissions,
     planted_quotas,
@@ -42,6 +43,7 @@ from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, REPAIR_SEEDS, d
 BUGS: dict[str, Bug] = {
     **planted_bugs.BUGS,
     **planted_permissions.BUGS,
+    **planted_footprint.BUGS,
     **planted_grpc.BUGS,
     **planted_quotas.BUGS,
     **planted_recipes.BUGS,

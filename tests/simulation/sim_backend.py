@@ -15,6 +15,8 @@ import msgspec
 
 from esker.mvcc.backend import META
 from esker.mvcc.errors import BackendFailed
+from esker.mvcc.lmdb import backend as lmdb_backend
+from esker.mvcc.lmdb.readers import OpenReaders, Reader
 from esker.mvcc.lmdb.writer import CommitStats
 from esker.mvcc.overlay import Batch, Row
 from esker.node.apply.schema import CONF_STATE
@@ -86,7 +88,7 @@ class DatabaseFile:
 class _Info(NamedTuple):
     rebuilding: str
     readers: int
-    generation: int = 1
+    generation: int
 
 
 class SimBackend(MemoryBackend):
@@ -94,6 +96,10 @@ class SimBackend(MemoryBackend):
 
     `seconds()` returns the duration of the next commit. `effects` is a CRC-32 of all changes since
     it was last reset to 0.
+
+    The file grows as LMDB's does: the space that a commit frees is not reused while an earlier one
+    is being read. `_freed` is the total that commits have freed, and `_pins` has its value at the
+    start of each reader.
     """
 
     def __init__(
@@ -120,6 +126,11 @@ class SimBackend(MemoryBackend):
         self._committing = False
         self._rebuilding = ""
         self._dead = False
+        self._resume: Callable[[], None] | None = None
+        self._generation = 1
+        self._readers = OpenReaders()
+        self._freed = 0
+        self._pins: dict[Reader, int] = {}
         self.effects = 0
 
     # Rows
@@ -149,7 +160,14 @@ class SimBackend(MemoryBackend):
         super().force_commit(done)
         self._begin()
 
+    def blocked(self, resume: Callable[[], None]) -> bool:
+        if not self._in_entry and self.pending_bytes() > lmdb_backend.OVERLAY_BYTES_MAX:
+            self._resume = resume
+            self._begin()
+        return not self._in_entry and self._resume is not None
+
     def poll(self) -> None:
+        self._limit_readers()
         now, batch = self._loop.time(), self._open
         if self._has_changes():
             batch.opened_at = now if batch.opened_at is None else batch.opened_at
@@ -169,7 +187,11 @@ class SimBackend(MemoryBackend):
         if self._dead or self._in_entry or self._rebuilding == "install":
             return
         self._hit("backend.before_commit")
+        before = self._rows.bytes
         batch = self._store_batch()
+        self._freed += max(0, before + batch.size - self._rows.bytes)
+        self._bytes_max = max(self._bytes_max, self._rows.bytes + self._pinned_bytes())
+        self._limit_readers()
         self._file.commit(batch)
         self._committed_at = self._loop.time()
         if batch.sync:
@@ -183,6 +205,12 @@ class SimBackend(MemoryBackend):
         )
         for done in batch.done:
             done()
+        self._resume_apply()
+
+    def _resume_apply(self) -> None:
+        resume, self._resume = self._resume, None
+        if resume is not None:
+            resume()
 
     def kill(self) -> None:
         """The process was killed: no later write reaches the database file."""
@@ -197,11 +225,35 @@ class SimBackend(MemoryBackend):
 
     # Snapshots
 
-    def snapshot(self, owner: str = "snapshot") -> MemoryRows:
+    def snapshot(self) -> MemoryRows:
         return self._file.rows()
 
+    def open_reader(self) -> Reader:
+        reader = Reader(self._generation, self.size())
+        self._pins[reader] = self._freed
+        reader.resources.callback(self._pins.pop, reader)
+        self._readers.add(reader)
+        return reader
+
+    def _pinned_bytes(self) -> int:
+        starts = [at for each, at in self._pins.items() if each.number == self._generation]
+        return self._freed - min(starts, default=self._freed)
+
+    def _limit_readers(self) -> None:
+        self._readers.limit(self._generation, self.size(), lambda: 1 << 40)
+
+    def free_old_generation(self) -> None:
+        self._readers.cancel_replaced(self._generation)
+
+    def file_sizes(self) -> list[int]:
+        """The sizes of all generations on the disk, including one that is being built."""
+        sizes = {each.number: each.file_bytes for each in self._readers}
+        size = self.size()
+        sizes[self._generation] = size.size
+        return [*sizes.values(), *([size.in_use] if self._rebuilding == "defrag" else [])]
+
     def info(self) -> _Info:
-        return _Info(self._rebuilding, 0)
+        return _Info(self._rebuilding, len(self._readers), self._generation)
 
     def scrub(self, done: Callable[[float], None]) -> None:
         self._loop.call_soon(done, 1.0)
@@ -211,10 +263,12 @@ class SimBackend(MemoryBackend):
             error = BackendFailed("memory", f"{self._rebuilding} is in progress")
             self._loop.call_soon(done, error)
             return
+        self.free_old_generation()
         self._rebuilding = "defrag"
 
         def finished() -> None:
             self._rebuilding = ""
+            self._generation += 1
             self._bytes_max = self._rows.bytes
             done(None)
 
@@ -224,6 +278,7 @@ class SimBackend(MemoryBackend):
         if self._rebuilding:
             self._loop.call_later(self._seconds(), self.install, path, done)
             return
+        self.free_old_generation()
         self._rebuilding = "install"
 
         def finished() -> None:
@@ -231,7 +286,8 @@ class SimBackend(MemoryBackend):
             database_file, superseded = self._file, self._open
             database_file.replace(msgspec.msgpack.decode(self._disk.read(path), type=StateFile))
             self._replace_rows(database_file.rows(), database_file.applied)
-            self._bytes_max = max(self._bytes_max, self._rows.bytes)
+            self._generation += 1
+            self._bytes_max = self._rows.bytes
             self.durable_index = database_file.applied[0]
             self._hit("install.after_current")
             self._disk.remove(path)
@@ -239,6 +295,7 @@ class SimBackend(MemoryBackend):
             done(None)
             for each in superseded.done:
                 each()
+            self._resume_apply()
 
         self._loop.call_later(5 * self._seconds(), finished)
 
@@ -247,6 +304,7 @@ class SimStateCopy:
     """Implements `raft.net.transport.SnapshotSource` over a database file."""
 
     def __init__(self, backend: SimBackend) -> None:
+        self._reader = backend.open_reader()
         state = backend._file.state()
         self._data = msgspec.msgpack.encode(state)
         self._at = 0
@@ -257,6 +315,8 @@ class SimStateCopy:
 
     def read(self, limit: int) -> bytes:
         chunk = self._data[self._at : self._at + limit]
+        if chunk and self._reader.expired:
+            raise OSError(self._reader.expired)
         self._at += len(chunk)
         return chunk
 
@@ -264,6 +324,7 @@ class SimStateCopy:
         pass
 
     def close(self) -> None:
+        self._reader.close()
         self._data = b""
 
 

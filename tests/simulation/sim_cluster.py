@@ -130,7 +130,8 @@ class SimMember:
     """One member across restarts. Only its disk and its database file survive a crash.
 
     `kill_at` is a failpoint name and a hit count at which the process dies. With `kill_with_power`,
-    the machine loses power then, and at `disk.cut_at`. `slowness` multiplies disk latency.
+    the machine loses power then, and at `disk.cut_at`. `slowness` multiplies disk latency, and
+    `commit_slowness` that of the database alone.
     """
 
     def __init__(self, cluster: SimCluster, name: str, settings: list[str]) -> None:
@@ -160,7 +161,7 @@ class SimMember:
         self.hits: dict[str, int] = {}
         self.kill_at: tuple[str, int] | None = None
         self.kill_with_power = True
-        self.slowness = 1.0
+        self.slowness = self.commit_slowness = 1.0
         self.lives = 0
         self.touched = 0
         """Raise it after changing the files of a member that is waiting."""
@@ -357,7 +358,7 @@ class SimMember:
             return SimBackend(
                 self.database_file,
                 disk,
-                seconds=lambda: self._slowed(cluster.commit_seconds()),
+                seconds=lambda: self._slowed(cluster.commit_seconds() * self.commit_slowness),
                 batch_seconds=limits.seconds,
                 on_commit=on_commit,
                 hit=self._hit,

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
@@ -49,6 +50,11 @@ def host_of(url: str) -> str:
     return url.removeprefix("http://").removesuffix(":2380")
 
 
+def _abort(sink: SnapshotSink) -> None:
+    with suppress(OSError, PowerCut):
+        sink.abort()
+
+
 @dataclass
 class LinkFaults:
     """Per-message probabilities and delays in seconds, drawn per run."""
@@ -71,6 +77,8 @@ class Network:
     faults: LinkFaults = field(default_factory=LinkFaults)
     cut: set[Link] = field(default_factory=set)
     clogged: dict[Link, float] = field(default_factory=dict)
+    slow_receivers: dict[str, float] = field(default_factory=dict)
+    """The seconds that a host takes for each chunk of a snapshot."""
     endpoints: dict[str, SimTransport] = field(default_factory=dict)
     context: contextvars.Context = field(default_factory=contextvars.copy_context)
     """The context for in-flight messages. It belongs to no process, so a message arrives even if
@@ -81,6 +89,7 @@ class Network:
         """Heal all links. Delayed messages stay delayed, but no longer hold up later ones."""
         self.cut.clear()
         self.clogged.clear()
+        self.slow_receivers.clear()
         for endpoint in self.endpoints.values():
             endpoint.arrival.clear()
 
@@ -323,31 +332,35 @@ class SimTransport:
         to, host, network = message.to, self._host(message.to), self._network
         data = encode_message(message)
         sink: SnapshotSink | None = None
-        while True:
-            await asyncio.sleep(network.latency(self.name, host))
-            peer = self._process(to)
-            lost = network.random.random() < network.faults.loss
-            if peer is None or lost or not network.reaches(self.name, host):
-                if sink is not None:
-                    sink.abort()
-                return False
-            if peer.frozen:
-                await asyncio.sleep(_FROZEN_POLL_SECONDS)
-                continue
-            try:
-                if sink is None and not peer.inside(peer.shake_hands, self):
+        receiver: SimTransport | None = None
+        try:
+            while True:
+                slowness = network.slow_receivers.get(host, 0.0)
+                await asyncio.sleep(network.latency(self.name, host) + slowness)
+                peer = self._process(to)
+                lost = network.random.random() < network.faults.loss
+                has_restarted = receiver not in (None, peer)
+                if peer is None or has_restarted or lost or not network.reaches(self.name, host):
                     return False
-                sink = sink or peer.inside(peer.begin_snapshot, decode_message(data), source.size)
+                if peer.frozen:
+                    await asyncio.sleep(_FROZEN_POLL_SECONDS)
+                    continue
+                if sink is None:
+                    if not peer.inside(peer.shake_hands, self):
+                        return False
+                    receiver = peer
+                    sink = peer.inside(peer.begin_snapshot, decode_message(data), source.size)
                 chunk = source.read(SNAPSHOT_CHUNK)
                 if not chunk:
                     peer.inside(sink.finish)
                     peer.take(self, to, data)
                     return True
                 peer.inside(sink.write, chunk)
-            except (OSError, RaftError, Killed, PowerCut):
-                if sink is not None and network.endpoints.get(host) is peer:
-                    sink.abort()
-                return False
+        except (OSError, RaftError, Killed, PowerCut):
+            return False
+        finally:
+            if sink is not None and receiver is not None:  # It sees the connection close.
+                self._loop.call_soon(_abort, sink, context=receiver._context)
 
     @property
     def frozen(self) -> bool:

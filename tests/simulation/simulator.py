@@ -43,6 +43,7 @@ from esker.raft.driver import checkpoints
 from tests.simulation import checkers, quota_client
 from tests.simulation.accounts import ROOT
 from tests.simulation.administering import USERS, Administrator
+from tests.simulation.footprint import Ballast, Footprint
 from tests.simulation.history import History, Violation
 from tests.simulation.journal import Journal
 from tests.simulation.keeper import Keeper
@@ -128,6 +129,8 @@ class Simulation:
             (auth, "new_token_secret", lambda: "".join(random.choices(string.ascii_letters, k=16))),
         ):
             self._patches.enter_context(patch.object(module, name, value))
+        self.footprint = Footprint(cluster, options.log_bytes, options.segment_bytes)
+        self._patches.enter_context(self.footprint.scaled())
         cluster.sync_seconds = lambda: random.uniform(*options.sync_seconds)
         cluster.commit_seconds = lambda: random.uniform(*options.commit_seconds)
         self.cluster = cluster
@@ -210,6 +213,7 @@ class Simulation:
             loop.create_task(self._watched(self.keeper.keep())),
             loop.create_task(self._watched(self.watchdog.run(5 * options.sweep_seconds))),
         ]
+        measuring = loop.create_task(self._watched(self.footprint.run()))
         self._make_clients()
         working = [loop.create_task(self._watched(each.run())) for each in self.clients]
         faults = loop.create_task(self._watched(self.nemesis.run()))
@@ -219,6 +223,8 @@ class Simulation:
         faults.cancel()
         await asyncio.gather(faults, return_exceptions=True)
         self.keeper.heal()
+        measuring.cancel()
+        self.footprint.lift()
         self.journal.note("heal", "nemesis")
         await self._converge("after healing")
         await self.keeper.clear_alarms()
@@ -269,6 +275,7 @@ class Simulation:
         options = self.options
         kinds = (
             ("c", KvClient, options.clients),
+            ("b", Ballast, options.ballast_clients),
             ("w", Watcher, options.watchers),
             ("l", LeaseClient, options.lease_clients),
             ("x", Locker, options.lockers),

@@ -11,6 +11,7 @@ from random import Random
 
 from tests.simulation.sim_network import LinkFaults
 
+_EXHAUSTING = ("slow download", "slow receiver", "slow database", "no room for a snapshot")
 FAULTS = (
     "kill",
     "power cut",
@@ -36,6 +37,7 @@ FAULTS = (
     "replace",
     "damage",
     "damage snapshot",
+    *_EXHAUSTING,
 )
 """The kinds of faults that the nemesis can inject."""
 
@@ -54,7 +56,8 @@ class Options:
     `faults` maps each kind to its weight, and `pause` is the mean number of seconds between faults.
     Runs with an administrator use authentication. With `rejoins`, members that have served are
     restarted with `--initial-cluster-state=existing`. `duration` scales the time of the faults, and
-    `sweep_seconds` is the longest period of the members' housekeeping.
+    `sweep_seconds` is the longest period of the members' housekeeping. `log_bytes` is the limit of
+    the Raft log, to which `footprint.py` scales the others.
     """
 
     members: int
@@ -74,6 +77,8 @@ class Options:
     slice_bytes: int
     turn_seconds: float
     truncation_pause: float
+    log_bytes: int
+    ballast_clients: int
     administrators: int
     listeners: int
     quota_clients: int
@@ -82,6 +87,10 @@ class Options:
     duration: float = 1.0
     sweep_seconds: float = 0.1
     settings: list[str] = field(default_factory=list)
+
+    @property
+    def fills_disks(self) -> bool:
+        return "no space" in self.faults or "no room for a snapshot" in self.faults
 
     def speaks_grpc(self, client: str) -> bool:
         """Whether the named client uses gRPC. The others call the services directly."""
@@ -112,6 +121,7 @@ def _for_repairs(options: Options, random: Random) -> Options:
         options,
         members=random.choice((3, 3, 3, 3, 3, 5)),
         clients=1,
+        ballast_clients=0,
         watchers=0,
         lease_clients=0,
         lockers=0,
@@ -135,8 +145,11 @@ def _for_repairs(options: Options, random: Random) -> Options:
 def _draw(seed: int, random: Random) -> Options:
     # Derived from the seed rather than drawn, so that other seeds still produce the same runs.
     accounts = seed % 4 == 3
+    is_tight = seed % 9 in (0, 4, 8)
     kinds = random.sample(FAULTS, random.randint(3, len(FAULTS)))
     faults = {kind: random.choice((1, 1, 2, 4)) for kind in kinds}
+    if is_tight:
+        faults |= dict.fromkeys(random.sample(_EXHAUSTING, 2), len(kinds))
     if random.random() < 0.05:
         faults = {}
     return Options(
@@ -159,6 +172,8 @@ def _draw(seed: int, random: Random) -> Options:
         # Work takes no simulated time, so the scheduler only defers clients if its budget is zero.
         turn_seconds=0.0 if seed % 4 == 2 else 0.01,
         truncation_pause=random.choice((0.1, 0.1, 2.0, 30.0)),
+        log_bytes=random.choice((4 << 10, 16 << 10)) if is_tight else 256 << 20,
+        ballast_clients=1 if is_tight else 0,
         administrators=1 if accounts else 0,
         listeners=2 if accounts else 0,
         quota_clients=1 if seed % 5 == 2 else 0,

@@ -10,7 +10,7 @@ import pytest
 
 from esker.node.apply.requests import Request
 from esker.protocol.errors import RequestTimedOut
-from esker.protocol.messages import LeaseGrantRequest, PutRequest
+from esker.protocol.messages import LeaseGrantRequest, PutRequest, RequestOp, TxnRequest
 from tests.simulation.scenario import called, founded, simulate, until
 from tests.simulation.sim_cluster import SimCluster, SimMember
 
@@ -141,4 +141,26 @@ async def periodic_compaction_keeps_its_retention_under_any_leader(cluster: SimC
     ],
 )
 def test_scenario(scenario: Callable[[SimCluster], Coroutine[None, None, None]]) -> None:
+    simulate(scenario)
+
+
+def test_a_mass_expiry_leaves_room_for_other_writes_and_for_a_lock() -> None:
+    leases, keys = 12, 1000
+
+    async def scenario(cluster: SimCluster) -> None:
+        leader = await founded(cluster, 1, *TICKS, f"--max-txn-ops={keys}")
+        for number in range(1, leases + 2):
+            await ask(leader, LeaseGrantRequest(TTL, number))
+        for number in range(1, leases + 1):
+            puts = [PutRequest(b"%d/%d" % (number, key), lease=number) for key in range(keys)]
+            await ask(leader, TxnRequest(success=[RequestOp(request_put=each) for each in puts]))
+        await ask(leader, PutRequest(b"lock", lease=leases + 1))
+        await restart(leader, after=0.1)  # All leases now end in the same instant.
+        lessor = leader.parts.replica.applier.lessor
+        await until(lambda: lessor.revoked_total, poll_seconds=0.001)
+        await ask(leader, PutRequest(b"other"))
+        assert not lessor.exists(leases + 1)
+        assert lessor.revoked_total < leases // 2
+        await until(lambda: not lessor.all())
+
     simulate(scenario)

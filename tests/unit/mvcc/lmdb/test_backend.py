@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from esker.mvcc.backend import KEY, META
 from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
 from esker.mvcc.lmdb import backend as lmdb_backend
+from esker.mvcc.lmdb import readers
 from esker.mvcc.lmdb.backend import BatchLimits
 from esker.mvcc.lmdb.view import VIEWS_MAX
 from esker.mvcc.overlay import Batch
@@ -288,29 +290,60 @@ def test_revisions_out_of_order_are_fatal(rig: LmdbRig) -> None:
 # ---- views
 
 
-def test_an_overdue_view_is_cancelled_with_an_error(rig: LmdbRig) -> None:
-    put_entries(rig.backend, 1, 1)
+def overwrite(rig: LmdbRig, index: int) -> None:
+    rig.backend.put(LEASE, b"large", bytes(100_000))
+    rig.backend.end_entries(index, 1)
     rig.flush()
-    view = rig.backend.snapshot("hash")
-    rig.poll_at(rig.now + 60.0)
-    assert view.range(KEY, b"", END, 0) == [(row(1), b"v")]
+
+
+@pytest.mark.parametrize("kind", ["snapshot", "open_copy"])
+def test_a_slow_reader_cannot_grow_the_file(
+    rig: LmdbRig, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(readers, "SPARE_BYTES_MIN", 1 << 20)
+    overwrite(rig, 1)
+    reader = getattr(rig.backend, kind)()
+    for index in range(2, 8):
+        overwrite(rig, index)
     assert rig.backend.info().readers == 1
-    rig.poll_at(rig.now + 1.0)
+    for index in range(8, 40):
+        overwrite(rig, index)
     assert rig.backend.info().readers == 0
-    with pytest.raises(SnapshotExpired, match="hash"):
-        view.range(KEY, b"", END, 0)
-    view.close()
+    assert rig.backend.size().size < 2 << 20
+    with pytest.raises(SnapshotExpired):
+        reader.range(KEY, b"", END, 0) if kind == "snapshot" else reader.read(1)
+    assert not rig.errors
 
 
-def test_view_cancelled_while_it_is_read_ends_with_that_read(rig: LmdbRig) -> None:
+def test_a_reader_outlasts_growing_data(rig: LmdbRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(readers, "SPARE_BYTES_MIN", 1 << 20)
+    with closing(rig.backend.snapshot()) as view:
+        for index in range(1, 40):
+            rig.backend.put(KEY, row(index), bytes(100_000))
+            rig.backend.end_entries(index, 1)
+            rig.flush()
+        assert view.range(KEY, b"", END, 0) == []
+
+
+def test_a_reader_outlasts_one_defragmentation_but_not_two(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 1)
     rig.flush()
-    view = rig.backend.snapshot("hash")
-    with view._lock:
-        view.cancel(61.0)
+    view, outcomes = rig.backend.snapshot(), []
+    rig.backend.defragment(outcomes.append)
+    rig.settle()
+    rig.poll_at(rig.now + 3600)
+    assert view.range(KEY, b"", END, 0) == [(row(1), b"v")]
+    rig.backend.defragment(outcomes.append)
+    rig.settle()
+    assert (outcomes, rig.backend.info().readers) == ([None, None], 0)
+
+
+def test_a_view_that_is_cancelled_during_a_read_ends_after_it(rig: LmdbRig) -> None:
+    view = rig.backend.snapshot()
+    with view.reading():
+        view.cancel("a test")
         assert rig.backend.info().readers == 1
-    with pytest.raises(SnapshotExpired):
-        view.range(KEY, b"", END, 0)
+    rig.poll_at(rig.now)
     assert rig.backend.info().readers == 0
 
 
@@ -356,7 +389,7 @@ def test_views_end_with_the_backend(rig: LmdbRig) -> None:
     view = rig.backend.snapshot()
     rig.backend.close()
     rig.backend.close()
-    with pytest.raises(AssertionError, match="closed"):
+    with pytest.raises(SnapshotExpired):
         view.range(META, b"", END, 0)
     with pytest.raises(BackendFailed, match="closed"):
         rig.backend.snapshot()

@@ -131,6 +131,7 @@ async def unadopted(data: Path) -> Unadopted:
     snapshotter = opener(OsDisk()).snapshotter(Directories.of(config_of(data)))
 
     def receive(*values: bytes) -> list[SnapshotFile]:
+        snapshotter.purge = lambda: None  # Earlier releases kept every file.
         for value in values:
             directory = data / f"donor of {value!r}"
             donor = open_backend(str(directory))

@@ -106,13 +106,13 @@ async def test_a_snapshot_has_hardly_any_free_pages(rig: Rig) -> None:
 async def test_a_stalled_download_may_not_fill_the_disk(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100 << 20))
     rig.fill(20, 100_000)
-    await wait_for_callback(rig.backend.force_commit)
     pieces = rig.snapshots.read()
     await anext(pieces)
-    rig.fill(1, 100_000)
-    await wait_for_callback(rig.backend.force_commit)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100_000))
+    for _ in range(20):
+        rig.fill(1, 100_000)
+        await wait_for_callback(rig.backend.force_commit)
     await eventually(lambda: not rig.backend.info().readers)
     with pytest.raises(CopyFailed, match="too little room"):
         [piece async for piece in pieces]

@@ -77,7 +77,7 @@ def test_the_only_follower_that_is_left_is_not_spare() -> None:
 
 def test_a_follower_that_has_lost_an_acknowledged_entry_is_not_probed_again_immediately() -> None:
     """It would reject the same append again, as fast as the network allows."""
-    progress = Progress(next=8, max_inflight=1)
+    progress = Progress(next=8, max_inflight=1, max_inflight_bytes=1)
     progress.maybe_update(7)
     progress.become_probe()
     progress.paused = True

@@ -5,27 +5,27 @@ from __future__ import annotations
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from esker.raft.core.config import Config
 from esker.raft.core.message import Message, MessageType
 from esker.raft.core.storage import MemoryStorage
 from esker.raft.core.types import ConfState, Entry, EntryType, Role, Snapshot
-from esker.raft.driver.checkpoints import PAUSE_SECONDS, SENDING_MAX, Checkpoints
+from esker.raft.driver.checkpoints import ENTRY_OBJECT_BYTES, PAUSE_SECONDS, Checkpoints
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.runner import Runner
-from esker.raft.driver.snapshot_sender import SnapshotSender
+from esker.raft.driver.snapshot_sender import RETRY_SECONDS_MAX, SENDING_MAX, SnapshotSender
 from esker.raft.net.transport import SnapshotSource
-from tests.unit.waiting import eventually
+from tests.unit.waiting import eventually, turns
 
 FIRST = ConfState(voters=(1, 2, 3))
 SECOND = ConfState(voters=(1, 2, 3), learners=(4,))
+ENTRY_BYTES = 100 + ENTRY_OBJECT_BYTES
 
 
 class Log:
-    """Checkpoints over a log of `count` entries of 84 bytes (100 with their overhead). This object
-    is its WalQueue.
-    """
+    """Checkpoints over a log of `count` entries of ENTRY_BYTES. This object is its WalQueue."""
 
     def __init__(self, count: int = 100, **options: int) -> None:
         self.now = 0.0
@@ -33,7 +33,7 @@ class Log:
         self.storage = MemoryStorage()
         self.storage.apply_snapshot(Snapshot(0, 0, FIRST))
         self.storage.append([Entry(1, i, EntryType.NORMAL, bytes(84)) for i in range(1, count + 1)])
-        settings = {"snapshot_count": 10, "catch_up_entries": 5, "log_bytes_max": 1 << 20}
+        settings = {"snapshot_count": 10, "catch_up_entries": 5}
         core = Config(id=1, jitter=lambda n: 0)
         config = DriverConfig(core=core, **{**settings, **options})
         self.checkpoints = Checkpoints(
@@ -60,31 +60,33 @@ def test_marker_has_term_configuration_and_context() -> None:
     assert log.markers == [Snapshot(11, 1, FIRST, b"11"), Snapshot(40, 1, SECOND, b"40")]
 
 
-def test_nothing_is_truncated_while_a_snapshot_travels_and_a_while_after() -> None:
+def test_the_log_is_kept_while_a_snapshot_travels_and_a_while_after() -> None:
     log = Log()
-    assert log.checkpoints.begin_sending(2)
-    assert not log.checkpoints.begin_sending(2)
+    log.checkpoints.begin_sending()
     assert log.checkpoint(50) == (50, 1)
-    log.checkpoints.ended_sending(2)
+    log.checkpoints.ended_sending(ok=True)
     log.now = PAUSE_SECONDS - 1
     assert log.checkpoint(50) == (0, 1)
     log.now = PAUSE_SECONDS
     assert log.checkpoint(50) == (0, 46)
 
 
-def test_snapshots_on_their_way_are_bounded() -> None:
+def test_the_log_is_not_kept_for_a_snapshot_that_has_failed() -> None:
     log = Log()
-    assert [log.checkpoints.begin_sending(member) for member in range(SENDING_MAX + 1)] == [
-        *[True] * SENDING_MAX,
-        False,
-    ]
-    log.checkpoints.ended_sending(0)
-    assert log.checkpoints.begin_sending(99)
+    log.checkpoints.begin_sending()
+    log.checkpoints.ended_sending(ok=False)
+    assert log.checkpoint(50) == (50, 46)
 
 
-@pytest.mark.parametrize(("durable", "expected"), [(100, (100, 52)), (3, (3, 1))])
-def test_long_log_is_marked_early_and_keeps_half(durable: int, expected: tuple[int, int]) -> None:
-    log = Log(snapshot_count=1000, catch_up_entries=1000, log_bytes_max=5000)
+def test_a_snapshot_does_not_suspend_the_limit() -> None:
+    log = Log(snapshot_count=1000, catch_up_bytes=ENTRY_BYTES, log_bytes_max=30 * ENTRY_BYTES)
+    log.checkpoints.begin_sending()
+    assert log.checkpoint(100) == (100, 71)
+
+
+@pytest.mark.parametrize(("durable", "expected"), [(100, (100, 51)), (3, (3, 4))])
+def test_a_long_log_is_marked_early_and_cut(durable: int, expected: tuple[int, int]) -> None:
+    log = Log(snapshot_count=1000, catch_up_entries=1000, catch_up_bytes=50 * ENTRY_BYTES)
     assert log.checkpoint(durable) == expected
 
 
@@ -120,6 +122,8 @@ class Bench:
         )
         runner = Runner(lambda: None, lambda error: None)
         runner.start()
+        self.now = 0.0
+        runner.now = lambda: self.now
         self.sender = SnapshotSender(self, self, self.checkpoints, self, runner)
 
     def snapshot_context(self, index: int) -> bytes:
@@ -157,7 +161,28 @@ async def test_a_copy_is_sent_under_its_own_name() -> None:
     assert (len(bench.sent), bench.reports) == (1, [(2, False)])
     bench.sender.ended(2, True)
     assert bench.reports == [(2, False), (2, True)]
-    assert bench.checkpoints.begin_sending(2)
+    bench.sender.send(NAMED)
+    await eventually(lambda: len(bench.sent) == 2)
+
+
+async def test_snapshots_on_their_way_are_bounded() -> None:
+    bench = Bench()
+    for member in range(SENDING_MAX + 1):
+        bench.sender.send(msgspec.structs.replace(NAMED, to=member))
+    await eventually(lambda: bench.reports)
+    assert (len(bench.sent), bench.reports) == (SENDING_MAX, [(SENDING_MAX, False)])
+
+
+async def test_a_follower_that_refuses_is_asked_less_often() -> None:
+    bench = Bench()
+    for tick in range(600):
+        bench.now = tick / 10
+        before = len(bench.sent)
+        bench.sender.send(NAMED)
+        await turns(3)
+        if len(bench.sent) > before:
+            bench.sender.ended(2, False)
+    assert 60 / RETRY_SECONDS_MAX <= len(bench.sent) < 60 / RETRY_SECONDS_MAX + 10
 
 
 async def test_a_copy_that_cannot_be_made_is_reported() -> None:
@@ -166,7 +191,6 @@ async def test_a_copy_that_cannot_be_made_is_reported() -> None:
     bench.sender.send(NAMED)
     await eventually(lambda: bench.reports)
     assert (bench.sent, bench.reports) == ([], [(2, False)])
-    assert bench.checkpoints.begin_sending(2)
 
 
 async def test_a_copy_for_a_past_leadership_is_closed() -> None:
@@ -176,4 +200,3 @@ async def test_a_copy_for_a_past_leadership_is_closed() -> None:
     await eventually(lambda: bench.reports)
     assert (bench.sent, bench.reports) == ([], [(2, False)])
     assert bench.copies[0].close.called
-    assert bench.checkpoints.begin_sending(2)

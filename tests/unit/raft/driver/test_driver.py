@@ -156,6 +156,41 @@ async def test_the_ids_of_rejected_proposals_are_reported(start_node: StartNode)
     assert node.machine.rejected == [3, 4]
 
 
+async def test_a_leader_whose_log_is_full_drops_proposals(start_node: StartNode) -> None:
+    node = await lead(start_node, log_bytes_max=1000)
+    for number in range(2):
+        node.driver.propose(bytes(1000), number)
+        await turns(4)
+    await node.deliver(Message(type=MessageType.PROPOSE, to=1, sender=2, entries=[line(0)]))
+    assert (node.machine.rejected, node.status().last_index) == ([1], 2)
+
+
+async def test_a_full_log_waits_for_the_state_machine(start_node: StartNode) -> None:
+    node = await start_node(log_bytes_max=1000, catch_up_bytes=500)
+    node.wal.immediate = True
+    await node.deliver(append(line(1, bytes(1000))))
+    await node.deliver(append(line(2), commit=2))
+    assert node.status().last_index == 2, "this entry may be needed to commit the first"
+    await node.deliver(append(line(3)))
+    assert node.status().last_index == 2
+    node.checkpoint(2)
+    await node.deliver(append(line(3)))
+    assert node.status().last_index == 3
+
+
+async def test_a_follower_gets_the_log_a_window_at_a_time(start_node: StartNode) -> None:
+    node = await lead(start_node, max_message_bytes=100, max_inflight_bytes=300)
+    await acknowledge(node, 1)
+    for number in range(10):
+        node.driver.propose(bytes(100), number)
+    await turns(4)
+    assert [each.index for each in node.transport.sent if each.to == 2 and each.entries] == [
+        1,
+        2,
+        3,
+    ]
+
+
 async def test_a_second_configuration_change_is_dropped(start_node: StartNode) -> None:
     """It would become an empty entry, and its proposer would wait forever."""
     node = await lead(start_node)

@@ -26,17 +26,17 @@ def test_a_finished_reception_survives_a_power_cut(disk: FaultyDisk) -> None:
     snapshotter = Snapshotter(disk, PATH)
     receive(snapshotter, TEN, b"ab", b"", b"cde")
     disk.crash()
-    newest = Snapshotter(disk, PATH).newest()
-    assert newest == (10, 0x8587D865, f"{PATH}/000000000000000a-8587d865.snap.db")
-    assert newest.path == snapshotter.path(TEN)
-    assert disk.read(newest.path) == b"abcde"
+    (file,) = Snapshotter(disk, PATH).files()
+    assert file == (10, 0x8587D865, f"{PATH}/000000000000000a-8587d865.snap.db")
+    assert file.path == snapshotter.path(TEN)
+    assert disk.read(file.path) == b"abcde"
 
 
 def test_an_unfinished_reception_is_removed_on_start(disk: FaultyDisk) -> None:
     writer = Snapshotter(disk, PATH).begin(TEN, 5)
     writer.write(b"ab")
     assert disk.list(PATH) == ["000000000000000a-3.snap.tmp"]
-    assert Snapshotter(disk, PATH).newest() is None
+    assert Snapshotter(disk, PATH).files() == []
     assert disk.list(PATH) == []
 
 
@@ -55,8 +55,8 @@ def test_power_cut_at_any_operation_leaves_the_whole_file_or_none(disk: FaultyDi
             with pytest.raises(PowerCut):
                 receive(snapshotter, TEN, b"ab" * 600, b"cd")
             fresh.crash(Random(seed))
-            newest = Snapshotter(fresh, PATH).newest()
-            assert newest is None or fresh.read(newest.path) == b"ab" * 600 + b"cd"
+            found = [fresh.read(file.path) for file in Snapshotter(fresh, PATH).files()]
+            assert found in ([], [b"ab" * 600 + b"cd"])
 
 
 def test_a_changed_bit_or_length_is_noticed(disk: FaultyDisk) -> None:
@@ -76,29 +76,22 @@ def test_a_changed_bit_or_length_is_noticed(disk: FaultyDisk) -> None:
     assert snapshotter.intact(file)
 
 
-def test_a_second_file_of_the_same_state_leaves_the_first(disk: FaultyDisk) -> None:
-    """The installation of the first file may have begun."""
+def test_a_snapshot_replaces_one_that_was_never_installed(disk: FaultyDisk) -> None:
     snapshotter = Snapshotter(disk, PATH)
-    receive(snapshotter, TEN, b"one")
-    first = snapshotter.path(TEN)
+    receive(snapshotter, Snapshot(20, 1), b"one")
     receive(snapshotter, TEN, b"other")
-    receive(snapshotter, TEN, b"one")
-    assert disk.read(first) == b"one"
-    files = snapshotter.files_of(10)
-    assert sorted(disk.read(file.path) for file in files) == [b"one", b"other"]
-    assert all(snapshotter.intact(file) for file in files)
-    snapshotter.purge(10)
-    assert disk.list(PATH) == []
+    assert [disk.read(file.path) for file in snapshotter.files()] == [b"other"]
 
 
-def test_a_second_reception_ends_the_first(disk: FaultyDisk) -> None:
+def test_one_snapshot_is_received_at_a_time(disk: FaultyDisk) -> None:
     snapshotter = Snapshotter(disk, PATH)
     first = snapshotter.begin(TEN, 4)
-    first.write(b"ab")
-    receive(snapshotter, TEN, b"wxyz")
+    with pytest.raises(NoRoom):
+        snapshotter.begin(Snapshot(20, 4), 4)
+    first.abort()
     with pytest.raises(ReceptionEnded):
         first.write(b"cd")
-    first.abort()
+    receive(snapshotter, TEN, b"wxyz")
     assert disk.read(snapshotter.path(TEN)) == b"wxyz"
 
 
@@ -128,13 +121,3 @@ def test_a_failed_sync_ends_the_reception(disk: FaultyDisk) -> None:
     with pytest.raises(OSError):
         writer.finish()
     assert disk.list(PATH) == []
-
-
-def test_purge_keeps_later_snapshots(disk: FaultyDisk) -> None:
-    snapshotter = Snapshotter(disk, PATH)
-    for index in (30, 10, 20):
-        receive(snapshotter, Snapshot(index, 1), b"x")
-    snapshotter.purge(10)
-    assert [file.index for file in snapshotter.files()] == [20, 30]
-    snapshotter.purge(30)
-    assert snapshotter.newest() is None

@@ -89,10 +89,12 @@ def test_a_torn_tail_is_copied_and_logged(
     disk.replace(path, cut)
     assert "torn tail" in verify(disk, PATH)[0]
     assert len(disk.read(path)) == 900, "verify only reads"
+    disk.open(f"{PATH}/older.wal.broken", create=True).close()
     with caplog.at_level(logging.WARNING):
         _, state = reopen(disk)
     assert state.entries == entries(1, 1)
     assert disk.read(path + ".broken") == cut.rstrip(b"\0")
+    assert not disk.exists(f"{PATH}/older.wal.broken"), "these copies would pile up"
     assert path in caplog.text
     assert verify(disk, PATH) == []
 
