@@ -55,7 +55,8 @@ def _parse_headers(headers: Fields) -> object:
     """Return the fields of a gRPC error, the HTTP status of what is not gRPC, or a marker."""
     fields = dict(headers)
     code, http_status = fields.get(b"grpc-status"), fields.get(b":status")
-    is_grpc = fields.get(b"content-type", b"").startswith(b"application/grpc")
+    # With TLS, an etcd that shuts down ends its calls with a bare 200, which has no content type.
+    is_grpc = fields.get(b"content-type", b"application/grpc").startswith(b"application/grpc")
     if code not in (None, b"0"):
         return fields
     if http_status is None or http_status.startswith(b"1") or (http_status == b"200" and is_grpc):

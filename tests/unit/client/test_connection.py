@@ -76,6 +76,20 @@ async def test_an_http_status_follows_grpcs_mapping(status, headers, code, read,
             assert ("policy" if headers is GRPC_7 else f"HTTP status {status}") in str(raised.value)
 
 
+async def test_an_empty_response_is_an_outage() -> None:
+    """With TLS, etcd answers like this while it shuts down."""
+
+    def react(connection: H2Connection, event: object) -> None:
+        if isinstance(event, StreamEnded):
+            connection.send_headers(event.stream_id, [(":status", "200")], True)
+
+    async with serving(react) as endpoint, connect(endpoint, retry_timeout=0) as kv:
+        with pytest.raises(client.Unavailable):
+            await kv.get("a")
+        with pytest.raises(client.OutcomeUnknown):
+            await kv.put("a", "b")
+
+
 async def test_a_server_may_keep_compressing_its_headers() -> None:
     """The second response refers to the table with the same bytes as the fourth."""
     texts = iter(["one", "one", "two", "two"])
