@@ -43,6 +43,7 @@ _EVENTS = {
 
 
 def memory_limit(keys: int, revisions: int) -> int:
+    """This load has no large response, and at most one key in each revision."""
     return GIB + 2 * 512 * MIB + 1024 * (keys + revisions)
 
 
