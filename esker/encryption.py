@@ -2,7 +2,7 @@
 
 A key file is what `age-keygen` writes. It may have several keys: the first one encrypts, and all of
 them decrypt, so a key is replaced by putting the new one in front of it. Whatever only writes can
-have a file of public keys instead, as from `age-keygen -y`, and encrypts for all of them.
+have a file of public keys instead, as from `age-keygen -y`.
 
 An encrypted file is always compressed first, so `age -d -i KEY_FILE | zstd -d` opens it.
 """
@@ -44,7 +44,7 @@ class Keys:
         self, path: str = "", identities: Sequence[Any] = (), recipients: Sequence[Any] = ()
     ) -> None:
         self.path, self._identities = path, list(identities)
-        self._recipients = list(recipients) or [each.to_public() for each in identities[:1]]
+        self._recipients = list(recipients[:1]) or [each.to_public() for each in identities[:1]]
         self.names = [str(each.to_public())[:_NAME_CHARACTERS] for each in identities]
         self.current = str(self._recipients[0])[:_NAME_CHARACTERS] if self else ""
 

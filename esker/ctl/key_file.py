@@ -7,6 +7,7 @@ import signal
 import sys
 import tempfile
 import threading
+from difflib import get_close_matches
 from functools import partial
 
 import click
@@ -18,7 +19,12 @@ from esker.snapshots.files import decrypted
 
 def _read(ctx: click.Context, _param: click.Parameter, path: str | None) -> Keys:
     path = os.environ.get(VARIABLE) if path is None else path
-    if path is None or ctx.resilient_parsing:
+    if ctx.resilient_parsing:
+        return NO_KEYS
+    if path is None:
+        ours = [name for name in os.environ if name.startswith("ESKER")]
+        for name in get_close_matches(VARIABLE, ours, cutoff=0.9):
+            fail(f"{name} is not a setting. Rename it to {VARIABLE}, or unset it", BAD_ARGUMENTS)
         return NO_KEYS
     try:
         keys = read_keys(path)

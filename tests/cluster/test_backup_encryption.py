@@ -122,6 +122,14 @@ def test_a_new_destination_needs_a_key_or_plain(lone: Cluster, tmp_path: Path) -
         wait_until("it continues", lambda: Catalog.read(url).highest == lone[0].client.revision())
 
 
+@pytest.mark.parametrize("name", ["ESKERCTL_KEYFILE", "ESKER_KEY_FILE"])
+def test_a_misspelled_variable_saves_no_snapshot(lone: Cluster, tmp_path: Path, name: str) -> None:
+    (key := tmp_path / "key").write_text(new_key())
+    program = "env", f"{name}={key}", sys.executable, "-m", "esker.ctl"
+    refused = run("snapshot", "save", str(tmp_path / "a.db"), at=all_of(lone), program=program)
+    assert refused.code and name in refused.err and not (tmp_path / "a.db").exists()
+
+
 def test_a_writer_needs_only_the_public_key(lone: Cluster, tmp_path: Path) -> None:
     key, at = new_key(), all_of(lone)
     private, public = flag(tmp_path / "key", key), flag(tmp_path / "public", public_key(key))

@@ -57,15 +57,15 @@ def test_the_first_key_encrypts_and_all_decrypt(tmp_path: Path) -> None:
         unpacked(Keys(), packed(both, data))
 
 
-def test_public_keys_encrypt_for_each_owner_and_decrypt_nothing(tmp_path: Path) -> None:
-    texts = [new_key(), new_key()]
-    public = key_file(tmp_path / "public", *map(public_key, texts))
+def test_the_first_public_key_encrypts_and_none_decrypts(tmp_path: Path) -> None:
+    new, old = new_key(), new_key()
+    public = key_file(tmp_path / "public", public_key(new), public_key(old))
     data = packed(public, b"secret")
-    for text in texts:
-        assert unpacked(key_file(tmp_path / "private", text), data) == b"secret"
+    assert unpacked(key_file(tmp_path / "new", new), data) == b"secret"
     assert not public.opens(public.current)
-    with pytest.raises(EncryptionError):
-        unpacked(public, data)
+    for keys in (public, key_file(tmp_path / "old", old)):
+        with pytest.raises(EncryptionError):
+            unpacked(keys, data)
 
 
 @pytest.mark.parametrize("kept", [30, 300, 70_000, -1])
