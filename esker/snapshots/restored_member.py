@@ -23,6 +23,7 @@ from esker.node.apply.schema import AUTH, CLUSTER, END, FIRST, LEASE, PREFIX_QUO
 from esker.node.config.load import load
 from esker.node.files.bootstrap import (
     BUILDING,
+    BUMP_AT_BIRTH,
     BootstrapError,
     Directories,
     MemberIdentity,
@@ -33,7 +34,6 @@ from esker.node.files.bootstrap import (
 from esker.node.files.etcd_files.rows import FROM_ETCD, TO_ETCD, Row
 from esker.node.files.ownership import inherit_owner
 from esker.node.files.restore import (
-    BUMP_AT_BIRTH,
     OPENER,
     RestoreError,
     bootstrap,

@@ -63,6 +63,12 @@ class DataLost(BootstrapError):
     """Files are missing, or do not match each other. The message names them."""
 
 
+BUMP_AT_BIRTH = "+clock"
+"""Ends the `source` of members that replace their fixed bump with the clock's revision when they
+meet. They are restored at different times, but must start at the same revision.
+"""
+
+
 class MemberIdentity(NamedTuple):
     """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
@@ -86,13 +92,15 @@ class MemberIdentity(NamedTuple):
         return bool(self.source) and not self.peers
 
     def pack(self) -> bytes:
-        return bytes(msgpack.packb(self._asdict()))
+        """Release 0.4 would skip a bump at birth, and diverge. It refuses a list of pairs."""
+        fields, bumps = self._asdict(), self.is_restored and self.source.endswith(BUMP_AT_BIRTH)
+        return bytes(msgpack.packb(list(fields.items()) if bumps else fields))
 
     @classmethod
     def unpack(cls, data: bytes) -> MemberIdentity:
         """Decode WAL metadata. Raises BootstrapError if it is malformed."""
         try:
-            stored = {**cls._field_defaults, **msgpack.unpackb(data)}
+            stored = {**cls._field_defaults, **dict(msgpack.unpackb(data))}
             stored["floor"] = Position(*stored["floor"])
             return cls(*(stored[name] for name in cls._fields))
         except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:

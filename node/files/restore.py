@@ -56,6 +56,7 @@ from esker.node.config.load import ConfigError, load
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import (
     BUILDING,
+    BUMP_AT_BIRTH,
     BootstrapError,
     Directories,
     Opener,
@@ -70,10 +71,6 @@ GENERATION = "00000001"
 SAFE_BUMP = 1_000_000_000
 """More revisions than a cluster can have used since its backup, so clients see none twice."""
 BUMP_MAX = 1 << 60
-BUMP_AT_BIRTH = "+clock"
-"""Ends the `source` of members that replace their SAFE_BUMP with the clock's revision when they
-meet. They are restored at different times, but must start at the same revision.
-"""
 
 _CLOCK_START, _REVISIONS_PER_SECOND = 1_798_761_600, 50_000
 """Faster than a cluster writes. From 2027 on, the count stays below 10**14 for 60 years, and Lua

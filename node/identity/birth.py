@@ -18,13 +18,14 @@ from esker.mvcc.backend import META, Backend
 from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Past, first_members, new_id
 from esker.node.files.bootstrap import (
+    BUMP_AT_BIRTH,
     BootstrapError,
     Directories,
     MemberIdentity,
     open_data,
     reopen_data,
 )
-from esker.node.files.restore import BUMP_AT_BIRTH, SAFE_BUMP, bumped
+from esker.node.files.restore import bumped
 from esker.node.identity.decide import Decision, Row, has_data
 from esker.node.identity.description import Order
 from esker.node.identity.directory import DataDirectory, Loaded, staged_paths
@@ -86,8 +87,7 @@ async def _bump_to_time_of(directory: DataDirectory, origin: int) -> None:
     """
     assert directory.loaded is not None
     opened = directory.loaded.opened
-    used = directory.found.state.revision - SAFE_BUMP
-    revision = bumped(used, origin >> _RANDOM_BITS << _DROPPED_BITS)
+    revision = bumped(directory.found.state.revision, origin >> _RANDOM_BITS << _DROPPED_BITS)
     bump = partial(opened.backend.put, META, SCHEDULED_COMPACTED_REV, encode_int(revision))
     await _give_origin(directory, origin, change=bump)
     directory.loaded = None
@@ -200,7 +200,8 @@ async def _begin_alone(
         quota = applier.quota.bytes or directory.config.quota_backend_bytes
         if order.restores and order.quota > quota:
             applier.quota.apply(QuotaRequest(QuotaAction.SET, order.quota))
-        revision = bumped(max(order.revision, replica.store.current_rev), clock_revision)
+        used = own.revision if bumps_at_birth(directory.found) else replica.store.current_rev
+        revision = bumped(max(order.revision, used), clock_revision)
         opened.backend.put(META, SCHEDULED_COMPACTED_REV, encode_int(revision))
         removed = ",".join(f"{each.ID:x}" for each in own.members if own.member != each.ID)
         log.warning(

@@ -39,6 +39,7 @@ from esker.node.apply.schema import (
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import (
     BUILDING,
+    BUMP_AT_BIRTH,
     FIRST_INDEX,
     STAGING,
     Directories,
@@ -51,6 +52,7 @@ from esker.node.files.bootstrap import (
     reopen_data,
 )
 from esker.node.files.etcd_files.directory import EtcdDirectory
+from esker.node.files.restore import SAFE_BUMP
 from esker.node.identity.description import State
 from esker.node.identity.facts import Cause, Condition, Files, Flags, Seal
 from esker.node.replication.replica import Replica
@@ -188,6 +190,8 @@ class DataDirectory:
         state = self.state_of(opened.identity, replica, wal.position())
         state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         is_unborn = opened.identity.is_restored and not state.origin and is_unused(wal)
+        if is_unborn and state.source.endswith(BUMP_AT_BIRTH):
+            state.revision -= SAFE_BUMP  # No client has seen those revisions.
         return Files(Condition.RESTORED if is_unborn else Condition.INTACT, state)
 
     async def _without_wal(self) -> Files:

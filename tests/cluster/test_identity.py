@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from esker.node.files.restore import revision_by_clock
 from esker.process.launcher import initial_cluster
 from tests.cluster import eskerctl
 from tests.cluster.backups import BackupProcess
@@ -403,6 +404,20 @@ def test_restores_in_quick_succession_repeat_no_revision(new_cluster: NewCluster
             cluster.wait_healthy()
         (revision,) = {member.client.revision() for member in cluster}
         assert revision > seen
+
+
+def test_a_restored_member_that_goes_on_alone_is_bumped_once(new_cluster: NewCluster) -> None:
+    first, _ = cluster = new_cluster(2).start()
+    assert recover(first, "--yes", f"--snapshot={save(first)}").returncode == 0
+    first.client.close()
+    snapshot = save(first)
+    for member in cluster:
+        member.kill()
+        member.wipe()
+        restore(member, snapshot, *cluster)
+    first.start()
+    wait_until("it goes on alone", lambda: recover(first, "--yes", "--lost=n2").returncode == 0)
+    assert first.client.revision() <= revision_by_clock()
 
 
 def test_a_restore_does_not_keep_a_lower_quota(alone: Member) -> None:

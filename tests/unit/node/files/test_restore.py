@@ -17,7 +17,13 @@ from esker.node.apply.members import Members, Past
 from esker.node.apply.schema import CLUSTER as ROWS
 from esker.node.apply.schema import PAST
 from esker.node.config.load import load
-from esker.node.files.bootstrap import Opener, check_snapshot_file, open_data
+from esker.node.files.bootstrap import (
+    BUMP_AT_BIRTH,
+    MemberIdentity,
+    Opener,
+    check_snapshot_file,
+    open_data,
+)
 from esker.node.files.etcd_files.convert import to_etcd
 from esker.node.files.restore import copy_database, open_tables, restore_snapshot
 from esker.raft.wal.disk import OsDisk
@@ -114,6 +120,14 @@ def test_a_directory_that_has_not_run_passes_its_past_on(snapshot: str, tmp_path
     _, first = restored(Path(snapshot), tmp_path / "first")
     _, again = restored(tmp_path / "first/member/backend/00000001/data.mdb", tmp_path / "again")
     assert again.past == first.past and list(first.past.origins) == [7]
+
+
+def test_only_metadata_that_needs_a_bump_at_birth_is_not_a_map() -> None:
+    """Release 0.4 reads only maps."""
+    for source, kind in (("digest", dict), ("digest" + BUMP_AT_BIRTH, list)):
+        identity = MemberIdentity(1, 2, "token", [], source)
+        assert isinstance(msgspec.msgpack.decode(identity.pack()), kind)
+        assert MemberIdentity.unpack(identity.pack()) == identity
 
 
 def test_bump_revision(tmp_path: Path) -> None:
