@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import math
 import time
 from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
@@ -142,7 +143,7 @@ class Shipper:
     ) -> None:
         self._client, self._destination, self._status = client, destination, status
         self._needs_key = needs_key
-        self._clock_offset = time.time() - time.monotonic()
+        self._clock_offset = -math.inf
         self._chain: _Chain | None = None
         self._backlog: deque[tuple[str, bytes]] = deque()
         self._next_upload = 0.0

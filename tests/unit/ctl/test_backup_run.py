@@ -256,11 +256,11 @@ def test_threads_get_no_heap_of_their_own() -> None:
 # -- the backup's clock
 
 
-def ship(backup: Backup, rounds: list[tuple[float, float, int]], monkeypatch) -> None:
+def ship(backup: Backup, rounds: list[tuple[float, float, int]], monkeypatch, fast=0) -> None:
     """Continue a backup. A round has the seconds that have passed, the clock's error, and the
-    cluster's revision.
+    cluster's revision. Before the first one, the clock is `fast`.
     """
-    clock = Mock(monotonic=Mock(return_value=0), time=Mock(return_value=START + rounds[0][1]))
+    clock = Mock(monotonic=Mock(return_value=0), time=Mock(return_value=START + fast))
     monkeypatch.setattr("esker.backup.shipper.time", clock)
     shipper, chain = new_shipper(backup, Cluster(a=[])), None
     for seconds, error, revision in rounds:
@@ -289,6 +289,12 @@ def test_a_clock_that_steps_back_while_the_cluster_is_idle(
         assert Timeline(catalog.times()).at(START + seconds)[1] == 60
     if step < 20:
         assert catalog.locate(at(100 - step - 5)).revision == 61
+
+
+def test_a_clock_that_is_corrected_before_the_first_file(backup: Backup, monkeypatch) -> None:
+    backup.fill()
+    ship(backup, [(n, 0, n) for n in range(62, 100)], monkeypatch, fast=8 * 3600)
+    assert Catalog.read(str(backup.path)).locate(at(80)).revision == 80
 
 
 def test_a_clock_that_steps_back_during_a_restart(backup: Backup, monkeypatch) -> None:
