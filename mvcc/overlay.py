@@ -30,6 +30,10 @@ from esker.mvcc.errors import CorruptionError
 Row = tuple[bytes, bytes]
 
 
+CHANGE_BYTES = 150
+"""The memory of a buffered change, besides its key and value."""
+
+
 class StoredRows(Protocol):
     """The stored rows, as of the newest stored batch."""
 
@@ -68,6 +72,7 @@ class Overlay:
     """The base class of every backend, which buffers writes and serves reads. Subclasses decide
     when to close a batch, and store it.
 
+    - `written`: the memory that all closed batches so far have taken, in bytes.
     - `_open`: the batch that receives writes.
     - `_batches`: all unstored batches, oldest first, ending with `_open`.
     - `_rows`: the stored rows.
@@ -81,6 +86,7 @@ class Overlay:
 
     def __init__(self, rows: StoredRows, applied: tuple[int, int]) -> None:
         """`applied` is the last entry that `rows` covers."""
+        self.written = 0
         self._replace_rows(rows, applied)
 
     def _replace_rows(self, rows: StoredRows, applied: tuple[int, int]) -> None:
@@ -142,6 +148,7 @@ class Overlay:
         assert not self._in_entry, f"a batch must not hold part of entry {self._applied[0] + 1}"
         batch = self._open
         batch.changed = self._has_changes()
+        self.written += batch.size + CHANGE_BYTES * batch.ops
         batch.index, batch.term = self._closed_applied = self._applied
         self._open = Batch()
         self._batches.append(self._open)

@@ -50,7 +50,7 @@ CLOSED_MAX = 2
 OVERLAY_BYTES_MAX = 64 << 20
 """Buffered bytes allowed before apply pauses. This also holds during a defragmentation."""
 OVERLAY_OPS_MAX = 500_000
-"""Buffered changes allowed. This bounds small and deleted rows, which cost 150 bytes each."""
+"""Buffered changes allowed. This bounds small and deleted rows."""
 IDLE_SECONDS = 1.0
 """Sync the last commit after this long without another. Normally the next commit syncs it, so
 without traffic it would never become durable.

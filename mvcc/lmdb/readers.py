@@ -102,7 +102,8 @@ class OpenReaders:
 def _objection(reader: Reader, number: int, size: BackendSize, affordable: int) -> str:
     """Why the reader has to end, or ""."""
     if reader.number != number:
-        return _NO_ROOM if reader.number < number and reader.file_bytes > affordable else ""
+        is_short = affordable < min(reader.file_bytes, 2 * SPARE_BYTES_MIN)  # It cannot grow.
+        return _NO_ROOM if reader.number < number and is_short else ""
     reader.data_bytes = max(reader.data_bytes, size.in_use)
     has_grown = size.size > reader.file_bytes
     wasted = size.size - reader.data_bytes if has_grown else 0

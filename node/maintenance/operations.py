@@ -43,6 +43,10 @@ class MaintenanceOperations:
         self._defragmenting = asyncio.Lock()
         self.snapshot = Snapshots(backend).read
 
+    @property
+    def written(self) -> int:
+        return self._backend.written
+
     def size(self) -> BackendSize:
         return self._backend.size()
 

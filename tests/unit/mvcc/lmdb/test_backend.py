@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.mvcc.backend import KEY, META
+from esker.mvcc.backend import KEY, META, BackendSize
 from esker.mvcc.errors import BackendFailed, CorruptionError, SnapshotExpired
 from esker.mvcc.lmdb import backend as lmdb_backend
 from esker.mvcc.lmdb import readers
@@ -323,6 +323,14 @@ def test_a_reader_outlasts_growing_data(rig: LmdbRig, monkeypatch: pytest.Monkey
             rig.backend.end_entries(index, 1)
             rig.flush()
         assert view.range(KEY, b"", END, 0) == []
+
+
+@pytest.mark.parametrize(("room", "is_cancelled"), [(1 << 30, False), (100 << 20, True)])
+def test_a_replaced_file_goes_only_if_the_disk_is_short(room: int, is_cancelled: bool) -> None:
+    size, open_readers = BackendSize(2 << 30, 1 << 30), readers.OpenReaders()
+    open_readers.add(reader := readers.Reader(1, size))
+    open_readers.limit(2, size, lambda: room)
+    assert bool(reader.expired) == is_cancelled
 
 
 def test_a_reader_outlasts_one_defragmentation_but_not_two(rig: LmdbRig) -> None:

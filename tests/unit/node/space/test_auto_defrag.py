@@ -25,7 +25,7 @@ class Rig:
         self.consensus = SimpleNamespace(member_id=1, is_leader=True, applied_index=10)
         self.applied = {2: 10, 3: 10}
         self.down, self.full, self.events = set(), set(), []
-        self.size = lambda: size
+        self.size, self.written = lambda: size, 0
         self.list = lambda: [Member(ID=number) for number in (1, 2, 3)]
         self.check = AutoDefrag(self.consensus, self, self, self).check
 
@@ -64,6 +64,15 @@ async def test_a_few_free_pages_stay(size: tuple[int, int]) -> None:
     rig = Rig(BackendSize(*size))
     await rig.check()
     assert not rig.events
+
+
+async def test_it_waits_while_the_writes_would_not_fit_into_memory() -> None:
+    rig = Rig(BackendSize(40 * LARGE, 10 * LARGE))
+    rig.written = 10 * LARGE
+    await rig.check()
+    assert not rig.events
+    await rig.check()
+    assert rig.events
 
 
 async def test_a_member_that_is_down_or_behind_is_skipped() -> None:
