@@ -82,8 +82,9 @@ class Recovery:
         for state in self.order:
             with reporter.waiting(f"defragmenting {state.endpoint}"):
                 self.defragment(state)
+        states = self._healthy_states()  # The writes that have waited may make a member lag.
         self.reopen(reporter)
-        return self._states()
+        return states
 
     def defragment(self, state: MemberState) -> MemberState:
         """Defragment one member, and return its status afterwards."""

@@ -38,8 +38,11 @@ def load_beside(flags: Sequence[str], env_file: str) -> NodeConfig:
     has_unit = os.path.exists(UNIT_FILE)
     if has_unit and not flags and {"ETCD_NAME", "ETCD_CONFIG_FILE"}.isdisjoint(os.environ):
         return _load_file(flags, UNIT_FILE)
-    if data_dir and len(given.values) == 1 and Path(data_dir, SERVE_FOLDER).is_dir():
-        raise ConfigError([f"no program serves {data_dir}. Start one that does, and try again"])
+    if data_dir and len(given.values) == 1:
+        if Path(data_dir, SERVE_FOLDER).is_dir():
+            raise ConfigError([f"no program serves {data_dir}. Start one that does, and try again"])
+        if not os.path.exists(data_dir):
+            raise ConfigError([f"{data_dir} does not exist. Give the directory of a member"])
     ignored = f"{UNIT_FILE} is ignored, because there are other settings. Give it in --env-file"
     notes = [ignored] if has_unit else []
     try:

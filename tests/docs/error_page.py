@@ -65,7 +65,7 @@ ADVICE: dict[type[BaseException], str] = {
     apply.NoPasswordUser: "Log in with a certificate, or give the user a password.",
     apply.VerifyOnly: "Log in on another member, or add `priv-key=` to `--auth-token`.",
     apply.TransferTimedOut: "The leader is unchanged. Check the target member, then retry.",
-    apply.CopyFailed: "Free up disk space on the member.",
+    apply.CopyFailed: "Free up disk space on the member, or download over a faster link.",
     apply.AnalysisFailed: "See the message. `eskerctl space` can also analyze a snapshot.",
     MalformedMessage: "The message names the field. In JSON, keys and values are base64.",
     apply.RequestError: "See the message.",

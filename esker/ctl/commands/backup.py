@@ -266,7 +266,7 @@ def restore(
     is encrypted too, so add --plain for `etcdutl snapshot restore`.
     """
     if os.path.lexists(path):
-        fail(f"{path} already exists: name a new file after the destination")
+        fail(f"{path} already exists. Delete it, or choose another name")
     catalog = Catalog.read(url, generation, keys)
     point = _locate(catalog, to, old_auth=old_auth)
     if bump_revision is None:
@@ -488,6 +488,7 @@ def _next_steps(file: list[str], result: Restored, restored: int) -> Iterator[st
         return
     recover = shlex.join(["esker", "recover", "--snapshot", *file])
     yield f"If the members run esker, run `{recover}` with one member's settings."
+    yield "  For an embedded member, add only its --data-dir."
     yield "Otherwise, create a new data directory for each member."
     yield "  These are the members of that snapshot. If any are missing, add them to every command:"
     cluster = ",".join(f"{each.name}={url}" for each in members for url in each.peerURLs or ())

@@ -193,7 +193,7 @@ def restore(
         flags["clock_revision"] = revision_by_clock() if len(names) == 1 else None
     data_dir = data_dir or f"{flags['name']}.esker"
     if os.path.exists(data_dir) and not LEFT_BY_RESTORES.issuperset(os.listdir(data_dir)):
-        fail(f'data-dir "{data_dir}" not empty or could not be read')
+        fail(f'data-dir "{data_dir}" not empty. Move it away, or choose another --data-dir')
     plain = in_the_clear(path, keys)
     require_complete(plain)
     if not skip_hash_check:

@@ -701,6 +701,6 @@ def test_errors_say_what_to_do(backup: Backup, capsys) -> None:
     assert "eskerctl backup list" in capsys.readouterr().err
     assert restore(backup)[0] == 0
     assert restore(backup)[0] == 1
-    assert "name a new file" in capsys.readouterr().err
+    assert "already exists" in capsys.readouterr().err
     with pytest.raises(BackupError, match=f"--generation {backup.generation}"):
         Catalog.read(str(backup.path)).locate(5, cluster_id=0xDEF)

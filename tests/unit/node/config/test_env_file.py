@@ -35,6 +35,11 @@ def test_a_refusal_names_the_flags_that_a_yaml_file_replaces(tmp_path) -> None:
         load_beside([f"--config-file={path}", "--name=n1"], "")
 
 
+def test_a_missing_directory_is_named(tmp_path) -> None:
+    with pytest.raises(ConfigError, match="does not exist"):
+        load_beside([f"--data-dir={tmp_path}/typo"], "")
+
+
 def test_an_embedded_member_needs_its_program(tmp_path) -> None:
     (tmp_path / "serve").mkdir()
     with pytest.raises(ConfigError, match="no program"):
