@@ -11,7 +11,7 @@ replicas: 3
 settings: {}
 
 storage:
-  # Leave room for the log, a second copy of the database, and the files that a repair moves aside.
+  # 1 GiB plus four times the quota (docs/limits.md), and room for what a repair moves aside.
   size: 10Gi
   # The cluster's default if empty.
   className: ""

@@ -44,7 +44,7 @@ _EVENTS = {
 
 def memory_limit(keys: int, revisions: int) -> int:
     """This load has no large response, and at most one key in each revision."""
-    return GIB + 2 * 512 * MIB + 1024 * (keys + revisions)
+    return GIB + 2 * 512 * MIB + 1024 * keys + 400 * revisions
 
 
 def disk_limit(data_bytes: int) -> int:
