@@ -388,10 +388,10 @@ class Shipper:
                 raise
             log.warning("starting a new generation: %s", error)
             return None
-        if file.time > time.time():
-            # The clock has stepped back, and may have run on until the next file was due.
-            reached = file.time + IDLE_SECONDS + ROUND_SECONDS
-            self._clock_offset = max(self._clock_offset, reached - time.monotonic())
+        # If the clock has stepped back, it may have run on until the next file was due.
+        due = file.time + IDLE_SECONDS + ROUND_SECONDS
+        reached = due if file.time > time.time() else min(due, time.time())
+        self._clock_offset = max(self._clock_offset, reached - time.monotonic())
         pending = Changes(
             after=last.last,
             last=last.last,

@@ -258,7 +258,7 @@ def test_threads_get_no_heap_of_their_own() -> None:
 
 def ship(backup: Backup, rounds: list[tuple[float, float, int]], monkeypatch, fast=0) -> None:
     """Continue a backup. A round has the seconds that have passed, the clock's error, and the
-    cluster's revision. Before the first one, the clock is `fast`.
+    cluster's revision, or 0 if it only resumes. Before the first one, the clock is `fast`.
     """
     clock = Mock(monotonic=Mock(return_value=0), time=Mock(return_value=START + fast))
     monkeypatch.setattr("esker.backup.shipper.time", clock)
@@ -268,6 +268,8 @@ def ship(backup: Backup, rounds: list[tuple[float, float, int]], monkeypatch, fa
         clock.time.return_value = START + seconds + error
         chain = chain or shipper._resume(Catalog.read(str(backup.path)).generations[-1])
         assert chain
+        if not revision:
+            continue
         pending = chain.pending
         pending.changes = [backup.change(each + 1) for each in range(pending.last, revision)]
         pending.last = revision
@@ -295,6 +297,12 @@ def test_a_clock_that_is_corrected_before_the_first_file(backup: Backup, monkeyp
     backup.fill()
     ship(backup, [(n, 0, n) for n in range(62, 100)], monkeypatch, fast=8 * 3600)
     assert Catalog.read(str(backup.path)).locate(at(80)).revision == 80
+
+
+def test_a_clock_that_steps_back_before_the_first_file(backup: Backup, monkeypatch) -> None:
+    backup.fill()
+    ship(backup, [(65, 0, 0), *((n, -15, n - 5) for n in range(66, 100))], monkeypatch)
+    assert Catalog.read(str(backup.path)).locate(at(62)).revision == 60
 
 
 def test_a_clock_that_steps_back_during_a_restart(backup: Backup, monkeypatch) -> None:
