@@ -256,6 +256,9 @@ class Recovery:
             members += listed
         for cluster in Heard(list(map(Report, states))).clusters():  # Such as a successor.
             members += _members_in(cluster.state) if cluster.state.origin != own.origin else []
+        sealed = [state for state in states if _is_sealed_with(own, state)]
+        if sealed and len(own.members) == 1:  # It has crashed after taking a snapshot's files.
+            members += _members_in(max(sealed, key=lambda state: state.index))
         members, homeless = _relocated(members, keeper, peers, listed, lost)
         if unnamed := homeless.difference(lost):
             raise RecoveryError(
@@ -460,6 +463,12 @@ def _relocated(
         if (urls := found_at(each) or places.get(each.name))
     ]
     return placed, {each.name for each in members} - {each.name for each in placed}
+
+
+def _is_sealed_with(own: Description, other: Description) -> bool:
+    """Whether both wait for the same recovery."""
+    seals = {each.sealed_for if isinstance(each, Waiting) else None for each in (own, other)}
+    return len(seals) == 1 and all(seals)
 
 
 def _members_in(state: Description) -> list[Member]:

@@ -410,6 +410,29 @@ async def test_a_crash_at_a_failpoint(site: Site, failpoint: str, restores: bool
     assert keeper.lives > 2 or (failpoint == "recovery.after_set_aside" and not restores)
 
 
+@pytest.mark.parametrize("failpoint", RECOVERY_FAILPOINTS)
+@scenario
+async def test_a_crash_in_a_restore_drops_no_lost_member(site: Site, failpoint: str) -> None:
+    await site.found()
+    snapshot, keeper = await site.snapshot(), site["m1"]
+    await site.wipe("m3")
+
+    async def crash_once() -> None:
+        await until(lambda: keeper.lives == 2, 0.01)
+        keeper.kill_at = failpoint, 1
+        await until(lambda: keeper.down, 0.01)
+        keeper.start()
+
+    crashing = asyncio.create_task(crash_once())
+    with suppress(RecoveryError):
+        await recover(keeper, "m3", snapshot)
+    await crashing
+    await asyncio.sleep(3)
+    await recover(keeper, "m3", snapshot)
+    site.start("m3")
+    await site.whole(THREE, "old")
+
+
 @pytest.mark.parametrize("restores", [False, True])
 @pytest.mark.parametrize("victim", ["m1", "m2"])
 @pytest.mark.parametrize(
