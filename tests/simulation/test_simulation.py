@@ -54,6 +54,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 
 @pytest.mark.gate
+@pytest.mark.timeout(400)  # The recipes' seed takes a minute of CPU, on a core that it shares.
 @pytest.mark.parametrize(
     "seed",
     [3, *(pytest.param(seed, marks=pytest.mark.system) for seed in (26, 45, RECIPE_SEEDS + 3))],
