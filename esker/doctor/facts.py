@@ -143,7 +143,7 @@ def headroom(before: MemberFacts, now: MemberFacts) -> Headroom:
     growth = max(0, round((now.in_use - before.in_use) / seconds)) if seconds > 0 else 0
     # No metric has the size of the live data, so go by the share of the puts that added a key.
     puts, added = now.puts - before.puts, max(0, now.keys - before.keys)
-    live = round(growth * min(1, added / puts)) if puts > 0 else growth
+    live = round(growth * min(1, added / max(1, puts))) if now.puts else growth
     left, until_full = None, None
     if now.quota:
         left = max(0, now.quota - now.quota_usage + now.reclaimable)

@@ -233,6 +233,13 @@ def test_the_headroom(changed: dict[str, Any], left: int | None, seconds: int | 
     assert (room.left, room.seconds_until_full) == (left, seconds)
 
 
+def test_the_commit_of_an_earlier_put_adds_no_keys() -> None:
+    before = HEALTHY._replace(puts=5)
+    assert not headroom(
+        before, before._replace(sampled=1, in_use=before.in_use + 4096)
+    ).live_growth_per_second
+
+
 @pytest.mark.parametrize(
     ("alert", "threshold", "changed"),
     [
