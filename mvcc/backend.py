@@ -21,13 +21,13 @@ therefore keep every entry after `durable_index`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from esker.mvcc.errors import CorruptionError
 
-KEY = "key"
+KEY: Final = "key"
 """One row per revision. Keys are 17 bytes (18 for a tombstone) and written in ascending order."""
-META = "meta"
+META: Final = "meta"
 """Metadata, such as the last applied index and the compaction progress."""
 
 

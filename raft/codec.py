@@ -17,9 +17,11 @@ from esker.raft.core.types import Entry, HardState, Snapshot
 
 _encoder = msgspec.msgpack.Encoder()
 _message_decoder: Final = msgspec.msgpack.Decoder(Message)
-_hard_state = struct.Struct("<QQQ")
+_hard_state: Final = struct.Struct("<QQQ")
 
-encode_message = encode_entries = encode_snapshot = _encoder.encode
+encode_message: Final = _encoder.encode
+encode_entries: Final = _encoder.encode
+encode_snapshot: Final = _encoder.encode
 
 decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
 """The inverse of `encode_entries`. Raises ValueError for malformed data."""

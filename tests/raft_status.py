@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from esker.raft.core.kinds import Role
 from esker.raft.core.progress import ProgressState
 from esker.raft.core.raw_node import RawNode
-from esker.raft.core.types import ConfState, Role
+from esker.raft.core.types import ConfState
 
 
 class PeerStatus(NamedTuple):

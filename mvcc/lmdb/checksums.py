@@ -31,12 +31,12 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError, NewerFormat
 from esker.mvcc.overlay import Row
 
-FORMAT = 2
+FORMAT: Final = 2
 """The version of the file format."""
-MANIFEST = "manifest"
-MANIFEST_KEY = b"manifest"
+MANIFEST: Final = "manifest"
+MANIFEST_KEY: Final = b"manifest"
 CHECKSUM_BYTES: Final = 4
-ONE_ROW = 1 << 64
+ONE_ROW: Final = 1 << 64
 """A tally is one integer: each row adds this, plus its checksum."""
 
 _INTACT: Final = 0x48674BC7

@@ -66,5 +66,5 @@ class UnsyncedWatchers:
 
     def check_invariants(self) -> None:
         for (min_rev, serial), watcher in self._watchers.items():
-            assert watcher.state == State.UNSYNCED, watcher.state
+            assert watcher.state is State.UNSYNCED, watcher.state
             assert (min_rev, serial) == (watcher.min_rev, watcher.serial)

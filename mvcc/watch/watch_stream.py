@@ -59,8 +59,8 @@ class WatchStream:
         queued = self._queue.oldest_revisions()
         following = self._watches.store.current_rev + 1
         for each in list(self._queue.watchers.values()):
-            if each.state != State.ENDED:
-                unread = following if each.state == State.SYNCED else each.min_rev
+            if each.state is not State.ENDED:
+                unread = following if each.state is State.SYNCED else each.min_rev
                 yield (
                     each.key,
                     each.range_end,
@@ -138,7 +138,7 @@ class WatchStream:
         """
         revision = self._watches.store.current_rev
         for watcher in self._queue.watchers.values() if self._watches.up_to_date else ():
-            if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:
+            if watcher.progress_notify and watcher.state is State.SYNCED and not self.full:
                 if watcher.quiet and not watcher.is_ahead_of(revision):
                     self._queue.push(WatchMessage(watcher.watch_id, revision))
                 watcher.quiet = True

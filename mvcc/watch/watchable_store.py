@@ -238,26 +238,26 @@ class WatchableStore:
         assert min_rev >= watcher.min_rev, f"min_rev from {watcher.min_rev} down to {min_rev}"
         queue = watcher.queue
         queue.lagging -= watcher.state in (State.UNSYNCED, State.VICTIM)
-        if watcher.state == State.SYNCED:
+        if watcher.state is State.SYNCED:
             self._synced.remove(watcher)
             queue.ahead.pop(watcher.serial, None)
             if not self.watched:
                 self._synced_rev = self.store.current_rev
-        elif watcher.state == State.UNSYNCED:
+        elif watcher.state is State.UNSYNCED:
             self._unsynced.remove(watcher)
-        elif watcher.state == State.VICTIM:
+        elif watcher.state is State.VICTIM:
             del queue.victims[watcher.serial]
         watcher.state = state
         watcher.min_rev = min_rev
         queue.lagging += state in (State.UNSYNCED, State.VICTIM)
-        if state == State.SYNCED:
+        if state is State.SYNCED:
             self._synced.add(watcher)
             if watcher.is_ahead_of(self.store.current_rev):
                 queue.ahead[watcher.serial] = watcher
-        elif state == State.UNSYNCED:
+        elif state is State.UNSYNCED:
             self._unsynced.add(watcher)
             self._request_catch_up()
-        elif state == State.VICTIM:
+        elif state is State.VICTIM:
             queue.victims[watcher.serial] = watcher
 
     # Events from new writes
@@ -341,7 +341,7 @@ class WatchableStore:
     def _replay(self, batch: EventBatch) -> None:
         """Deliver to unsynced watchers. Any watcher that has caught up becomes synced."""
         for watcher in batch.group:
-            if watcher.state == State.UNSYNCED and watcher.min_rev < batch.end:
+            if watcher.state is State.UNSYNCED and watcher.min_rev < batch.end:
                 reached = self._enqueue(watcher, batch.group.range_of(watcher), batch)
                 self._place(watcher, reached)
 
@@ -363,7 +363,7 @@ class WatchableStore:
         self._synced.check_invariants()
         assert self._synced_rev <= self.store.current_rev
         assert self.watched or self.up_to_date
-        assert all(watcher.state == State.SYNCED for watcher in self._synced)
+        assert all(watcher.state is State.SYNCED for watcher in self._synced)
         self._unsynced.check_invariants()
         for queue in self._queues:
             queue.check_invariants()

@@ -22,7 +22,7 @@ from esker.mvcc.kv import Notice, WatchMessage, WatchOptions, event_bytes
 from esker.protocol.kv import Event
 
 _FIRST_KEY: Final = b"\x00"
-_is_fragment = attrgetter("fragment")
+_is_fragment: Final = attrgetter("fragment")
 
 _WATCHER_BYTES: Final = 1024
 _RESPONSE_BYTES: Final = 128
@@ -336,9 +336,9 @@ class ResponseQueue:
     def check_invariants(self) -> None:
         states = [watcher.state for watcher in self.watchers.values()]
         assert State.ENDED not in states, "an ended watcher is kept"
-        assert all(each.state == State.SYNCED for each in self.ahead.values())
+        assert all(each.state is State.SYNCED for each in self.ahead.values())
         assert self.lagging == len(states) - states.count(State.SYNCED), (self.lagging, states)
-        victims = [w.serial for w in self.watchers.values() if w.state == State.VICTIM]
+        victims = [w.serial for w in self.watchers.values() if w.state is State.VICTIM]
         assert sorted(self.victims) == sorted(victims), (self.victims, victims)
         notices = [response.notice for response in self._responses if response.notice is not None]
         assert self._bytes == sum(notice.size for notice in notices)

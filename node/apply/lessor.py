@@ -15,6 +15,7 @@ proposes a revoke.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 import msgspec
 
@@ -27,7 +28,7 @@ from esker.protocol.errors import LeaseExists, LeaseNotFound
 TTL_MAX = 9_000_000_000
 """The maximum TTL in seconds; it still fits in 64 bits as nanoseconds."""
 
-NO_LEASE = 0
+NO_LEASE: Final = 0
 
 
 class LeaseRecord(msgspec.Struct, omit_defaults=True):

@@ -58,13 +58,13 @@ from esker.protocol.messages import (
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 
 _MISSING: Final = KeyValue(b"")
-_RELATIONS: dict[int, Callable[[Any, Any], bool]] = {
+_RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     CompareResult.EQUAL: operator.eq,
     CompareResult.GREATER: operator.gt,
     CompareResult.LESS: operator.lt,
     CompareResult.NOT_EQUAL: operator.ne,
 }
-_COMPARED_FIELDS: dict[int, str] = {
+_COMPARED_FIELDS: Final[dict[int, str]] = {
     CompareTarget.VERSION: "version",
     CompareTarget.CREATE: "create_revision",
     CompareTarget.MOD: "mod_revision",

@@ -173,7 +173,7 @@ def _encode_events(events: Sequence[Event]) -> bytes:
     return _encode(list(map(_dicts.get(Event), events)))[1:-1]
 
 
-_events = EventEncoder("json", _encode_events, separator=b",")
+_events: Final = EventEncoder("json", _encode_events, separator=b",")
 
 
 def _chunks(encode: Callable[[Any], bytes], response: Any) -> Iterator[bytes]:

@@ -19,7 +19,7 @@ from esker.protocol.messages import (
     TxnResponse,
 )
 
-LISTS: dict[type, str] = {
+LISTS: Final[dict[type, str]] = {
     LeaseLeasesResponse: "leases",
     LeaseTimeToLiveResponse: "keys",
     AuthUserListResponse: "users",

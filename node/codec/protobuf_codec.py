@@ -152,7 +152,7 @@ def _encode_events(events: Sequence[Event]) -> bytes:
     return b"".join(parts)
 
 
-_events = EventEncoder("protobuf", _encode_events)
+_events: Final = EventEncoder("protobuf", _encode_events)
 
 _SUCCEEDED: Final = writer(TxnResponse)(TxnResponse(0, True, []))
 _MORE: Final = writer(RangeResponse)(RangeResponse(0, more=True))

@@ -32,7 +32,8 @@ from esker.node.identity.directory import DataDirectory, Loaded, staged_paths
 from esker.node.identity.facts import Cause, Condition, Files, Flags, Seal
 from esker.node.runtime.callbacks import wait_until_true
 from esker.protocol.messages import QuotaAction, QuotaRequest
-from esker.raft.core.types import Entry, EntryType, Snapshot
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import Entry, Snapshot
 from esker.raft.driver.state_machine import CommittedEntry
 from esker.raft.wal.replay import WalState
 

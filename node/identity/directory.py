@@ -66,7 +66,8 @@ from esker.node.storage.damage import (
     write_note,
 )
 from esker.protocol.messages import Member
-from esker.raft.core.types import EntryType, Position
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import Position
 from esker.raft.wal.disk import DiskLock
 from esker.raft.wal.replay import CorruptWal, WalState, replay_directory
 from esker.raft.wal.wal import WalLocked

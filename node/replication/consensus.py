@@ -103,6 +103,7 @@ class Consensus(Feature):
         Otherwise a late response to a request from before a restart could confirm a new read.
         """
         self._loop = loop = asyncio.get_running_loop()
+        self._now = self._loop.time
         self.member_id = member_id
         self.request_timeout = config.request_timeout
         self.leaderless = False
@@ -141,7 +142,7 @@ class Consensus(Feature):
     @property
     def electing(self) -> bool:
         """Whether this member has been without a leader for less than one election timeout."""
-        return self.leader == NONE and self._loop.time() < self._led_at + self._election_seconds
+        return self.leader == NONE and self._now() < self._led_at + self._election_seconds
 
     @property
     def is_leader(self) -> bool:
@@ -197,7 +198,7 @@ class Consensus(Feature):
         if len(data) > self._request_bytes_max:
             done(errors.RequestTooLarge(len(data), self._request_bytes_max))
             return None
-        now, call, size = self._loop.time(), None, 0
+        now, call, size = self._now(), None, 0
         deadline = now + self.request_timeout
         if isinstance(request, _WRITES) or (len(data) > _SMALL_BYTES and caller is not CLUSTER):
             size = max(len(data), added_bytes(request, self._largest_value))
@@ -275,7 +276,7 @@ class Consensus(Feature):
         except ProposalDropped:
             done(errors.NotLeader())
             return
-        deadline = self._loop.time() + self.request_timeout
+        deadline = self._now() + self.request_timeout
         self._proposals.register(request_id, request, done, deadline)
 
     def unapplied(self, *types: type[Request]) -> list[Request]:
@@ -325,7 +326,7 @@ class Consensus(Feature):
             self._driver.propose_conf_change(change(request_id))
         except ProposalDropped as error:
             raise errors.NotLeader from error
-        self._proposals.register(request_id, None, done, self._loop.time() + self.request_timeout)
+        self._proposals.register(request_id, None, done, self._now() + self.request_timeout)
 
     async def transfer_leadership(self, target: int) -> None:
         """Transfer leadership to the voter `target`, and wait until it is the leader.
@@ -377,7 +378,7 @@ class Consensus(Feature):
 
     def sweep(self) -> None:
         """Fail the requests whose deadline has passed."""
-        now = self._loop.time()
+        now = self._now()
         self._proposals.expire(now)
         self._window.expire(now)
         self._window.advance()

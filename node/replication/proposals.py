@@ -118,6 +118,8 @@ class Proposals:
 
     def expire(self, now: float) -> None:
         """Fail the proposals whose deadline has passed. They may still be applied."""
+        if not self._waiting:
+            return
         due = takewhile(lambda request_id: self._waiting[request_id].deadline <= now, self._waiting)
         self.fail(list(due), errors.RequestTimedOut)
 

@@ -28,7 +28,8 @@ from esker.node.runtime.histograms import Durations
 from esker.node.storage.compactor import Compactor
 from esker.protocol import errors
 from esker.raft.core.errors import ConfChangeRejected
-from esker.raft.core.types import NONE, ConfState, Role, Snapshot, SoftState
+from esker.raft.core.kinds import Role
+from esker.raft.core.types import NONE, ConfState, Snapshot, SoftState
 from esker.raft.driver.state_machine import CommittedEntry
 from esker.raft.net.transport import SnapshotSource
 
@@ -101,6 +102,7 @@ class Replica(Feature):
         self._copy_state = copy_state
         self._hit = hit
         self._loop = asyncio.get_running_loop()
+        self._now = self._loop.time
         self.leader = NONE
         self._lost_term = 0
         self._applied_term = 0
@@ -130,7 +132,7 @@ class Replica(Feature):
         then passes the first incomplete entry again, on its own, in the next loop iteration. The
         backend commits nothing of an entry until it completes.
         """
-        started = self._loop.time()
+        started = self._now()
         # If an entry raises, `end_entries` is never called, so none of its rows reach the disk.
         self.backend.begin_entries()
         done = self._execute(entries, started)
@@ -138,13 +140,13 @@ class Replica(Feature):
             self.backend.end_entries(entries[-1].index, entries[-1].term)
         if done:
             self._applied(entries[done - 1])
-        if self._loop.time() - started > SLOW_APPLY_SECONDS:
+        if self._now() - started > SLOW_APPLY_SECONDS:
             self.slow_applies += 1
         return done
 
     def _execute(self, entries: Sequence[CommittedEntry], started: float) -> int:
         began, until, self._resumed = self._resumed or started, started + ITERATION_SECONDS, None
-        proposals, execute, now = self.proposals, self.apply_entry, self._loop.time
+        proposals, execute, now = self.proposals, self.apply_entry, self._now
         lineage = self.applier.lineage
         for done, entry in enumerate(entries):
             data = entry.data
@@ -210,7 +212,7 @@ class Replica(Feature):
             extra={"role": soft.role.name, "term": term, "leader": f"{soft.leader:x}"},
         )
         for role_changed in self.role_observers:
-            role_changed(soft.role == Role.LEADER, term)
+            role_changed(soft.role is Role.LEADER, term)
 
     def read_ready(self, token: int, index: int) -> None:
         for ready in self.read_observers:

@@ -183,7 +183,7 @@ def _check_permission(request: AuthRoleGrantPermissionRequest) -> None:
         raise InvalidArgument(f"unknown permission type {granted.permType}")
 
 
-_CHECKS: dict[type[Any], Callable[[Any], None]] = {
+_CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     PutRequest: _check_put,
     RangeRequest: check_range,
     DeleteRangeRequest: _check_delete_range,

@@ -58,6 +58,8 @@ class WriteWindow:
 
     def expire(self, now: float, error: type[ApplyError] = TooManyRequests) -> None:
         """Fail the writes whose deadline has passed."""
+        if not self._waiting:
+            return
         for place in list(takewhile(lambda each: self._waiting[each][0] <= now, self._waiting)):
             self._fail(place, error)
 

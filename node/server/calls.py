@@ -55,6 +55,7 @@ class Calls:
     ) -> None:
         self.gate = gate
         self.loop = loop
+        self.now = loop.time
         self.observer = observer
         self.scheduler = scheduler
         self.spawn = spawn
@@ -66,7 +67,7 @@ class Calls:
         """End the streams that need a leader if there has been none for a long time, so that their
         clients can try another member.
         """
-        self.observer.log.sweep(self.loop.time())
+        self.observer.log.sweep(self.now())
         if self.needing_leader and self.gate.leaderless:
             self.scheduler.run_steps(None, self._end_leaderless_streams())
 
@@ -133,7 +134,7 @@ class UnaryCall(TimedDone):
         if self._reply is _ignore:
             self._release()
             return
-        self._calls, self.began = calls, calls.loop.time()
+        self._calls, self.began = calls, calls.now()
         self.method, self.user = route.method.rpc.name, credentials.common_name
         self._seconds = route.method.seconds
         self.size = size = len(body)
@@ -183,7 +184,7 @@ class UnaryCall(TimedDone):
     def _observe(self, result: object, sent_bytes: int) -> None:
         calls = self._calls
         if calls is not None:
-            now = calls.loop.time()
+            now = calls.now()
             try:
                 calls.observer.ended(self, result, sent_bytes, now)
             except (

@@ -80,7 +80,7 @@ class Stream(Exchange, ABC):
         self._calls = calls
         self._account = account
         self._route = route
-        now = calls.loop.time()
+        now = calls.now()
         self._observed = _Observed(route.method.rpc.name, account, now, now)
         self._messages: Iterator[bytes] = iter(())
         self._last = self._received = self._malformed = False
@@ -274,7 +274,7 @@ class Stream(Exchange, ABC):
         if not self._finished:
             self._finished = True
             self._route.method.count(code)
-            self._calls.observer.stream_ended(self._observed, error, self._calls.loop.time())
+            self._calls.observer.stream_ended(self._observed, error, self._calls.now())
 
     def _close(self) -> None:
         if not self._closed:

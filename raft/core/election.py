@@ -7,12 +7,15 @@ inflated term.
 
 from __future__ import annotations
 
-from esker.raft.core.message import Message, MessageType
+from typing import Final
+
+from esker.raft.core.kinds import EntryType, MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.quorum import VoteResult
 from esker.raft.core.raft import Raft
-from esker.raft.core.types import NONE, EntryType, Role
+from esker.raft.core.types import NONE
 
-FORCED = 1
+FORCED: Final = 1
 """The `context` of a vote request during a leadership transfer. Members grant such a vote even
 while they still hear from the leader.
 """
@@ -23,7 +26,7 @@ def hup(raft: Raft, *, forced: bool = False) -> None:
 
     `forced` marks a leadership transfer, which skips the pre-vote.
     """
-    if raft.role == Role.LEADER:
+    if raft.role is Role.LEADER:
         return
     if not promotable(raft):
         raft.note("does not campaign: not a voter, or a snapshot is pending")
@@ -101,7 +104,7 @@ def count_vote(raft: Raft, voter: int, *, granted: bool) -> None:
         raft.note("lost the election")
         raft.become_follower(raft.term, NONE)
     elif result == VoteResult.WON:
-        if raft.role == Role.PRE_CANDIDATE:
+        if raft.role is Role.PRE_CANDIDATE:
             campaign(raft, pre=False)
         else:
             raft.become_leader()
@@ -109,7 +112,7 @@ def count_vote(raft: Raft, voter: int, *, granted: bool) -> None:
 
 def own_vote_durable(raft: Raft) -> None:
     """Count the candidate's own vote, now that its term and vote are on disk."""
-    if raft.role == Role.CANDIDATE and raft.id not in raft.tracker.votes:
+    if raft.role is Role.CANDIDATE and raft.id not in raft.tracker.votes:
         count_vote(raft, raft.id, granted=True)
 
 

@@ -7,7 +7,8 @@ snapshot, and forwards proposals and reads to the leader.
 from __future__ import annotations
 
 from esker.raft.core.errors import Diverged, EntriesLost, ProposalDropped
-from esker.raft.core.message import NOTICE, Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import NOTICE, Message
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, Entry, Snapshot
 

@@ -19,11 +19,12 @@ from esker.raft.core.errors import (
     SnapshotTemporarilyUnavailable,
     StepRejected,
 )
-from esker.raft.core.message import NOTICE, Message, MessageType
+from esker.raft.core.kinds import EntryType, MessageType, Role
+from esker.raft.core.message import NOTICE, Message
 from esker.raft.core.progress import Progress, ProgressState
 from esker.raft.core.raft import Raft
 from esker.raft.core.storage import entries_bytes
-from esker.raft.core.types import NONE, Entry, EntryType, Role
+from esker.raft.core.types import NONE, Entry
 
 # --- proposals
 
@@ -104,7 +105,7 @@ def flush(raft: Raft, notify: Callable[[int], bool], delay: Callable[[int], bool
     did not need, may wait for `send_delayed`.
     """
     read_due, append_due = raft.reads.due, raft.append_due
-    if not (read_due or append_due) or raft.role != Role.LEADER:
+    if not (read_due or append_due) or raft.role is not Role.LEADER:
         return
     raft.reads.due = raft.append_due = False
     for peer, progress in raft.tracker.progress.items():
@@ -141,7 +142,7 @@ def _needs_response(raft: Raft, progress: Progress) -> bool:
     The latter matters only for handing over after a configuration change.
     """
     return (
-        progress.state != ProgressState.REPLICATE
+        progress.state is not ProgressState.REPLICATE
         or progress.commit < raft.pending_conf_index
         or not raft.tracker.is_voter(raft.id)
     )
@@ -163,7 +164,7 @@ def send_append(
         previous_term = log.term(previous)
         # If the inflight window is full, send an empty append. Lost appends would otherwise occupy
         # the window forever; the response to the empty one shows which of them arrived.
-        if progress.state != ProgressState.REPLICATE or not progress.inflights_full():
+        if progress.state is not ProgressState.REPLICATE or not progress.inflights_full():
             entries = log.entries(
                 progress.next, log.last_index() + 1, raft.config.max_message_bytes
             )
@@ -388,18 +389,18 @@ def _rejected(raft: Raft, message: Message, progress: Progress) -> None:
     if message.log_term > 0:
         hint, _ = raft.log.find_conflict_by_term(hint, message.log_term)
     if progress.maybe_decrease(message.index, hint):
-        if progress.state == ProgressState.REPLICATE:
+        if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
         send_append(raft, message.sender, progress, even_empty=True)
 
 
 def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
-    probed = progress.state == ProgressState.PROBE and progress.match == message.index
+    probed = progress.state is ProgressState.PROBE and progress.match == message.index
     if not progress.maybe_update(message.index) and not probed:
         return
-    if progress.state == ProgressState.REPLICATE:
+    if progress.state is ProgressState.REPLICATE:
         progress.free_inflights(message.index)
-    elif progress.state == ProgressState.PROBE:
+    elif progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index():
         # The peer has installed a snapshot and we still have the entries after it, so replication
@@ -420,7 +421,7 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
     progress.paused = False
     # Earlier appends may have been lost. The response to another one, even an empty one, shows
     # what the peer has.
-    if progress.match < raft.log.last_index() or progress.state == ProgressState.PROBE:
+    if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
         send_append(raft, message.sender, progress, even_empty=True)
     read_index.heartbeat_response(raft, message)
     _maybe_finish_transfer(raft, message.sender, progress)
@@ -437,7 +438,7 @@ def connected(raft: Raft, peer: int) -> None:
 def unreachable(raft: Raft, peer: int) -> None:
     """Fall back to probing: messages to `peer` were lost, probably including inflight appends."""
     progress = raft.tracker.progress.get(peer)
-    if progress is not None and progress.state == ProgressState.REPLICATE:
+    if progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
 
@@ -447,7 +448,7 @@ def snapshot_reported(raft: Raft, peer: int, *, ok: bool) -> None:
     The peer may still be installing the snapshot, so appends stay paused until it responds.
     """
     progress = raft.tracker.progress.get(peer)
-    if progress is None or progress.state != ProgressState.SNAPSHOT:
+    if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return
     if not ok:
         raft.note(f"failed to send snapshot {progress.pending_snapshot} to {peer}")

@@ -19,33 +19,14 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
+from typing import Final
 
 import msgspec
 
 from esker.raft.core.types import NONE, Entry, Natural, Snapshot
 
-NOTICE = 1
+NOTICE: Final = 1
 """Marks an append that only brings a new commit index, and needs no response unless it fails."""
-
-
-class MessageType(IntEnum):
-    """These numbers are part of the wire format: add new ones at the end, and never reuse one."""
-
-    PROPOSE = 1
-    APPEND = 2
-    APPEND_RESPONSE = 3
-    HEARTBEAT = 4
-    HEARTBEAT_RESPONSE = 5
-    VOTE = 6
-    VOTE_RESPONSE = 7
-    PRE_VOTE = 8
-    PRE_VOTE_RESPONSE = 9
-    SNAPSHOT = 10
-    READ_INDEX = 11
-    READ_INDEX_RESPONSE = 12
-    TRANSFER_LEADER = 13
-    TIMEOUT_NOW = 14
 
 
 class Message(msgspec.Struct, array_like=True, kw_only=True):

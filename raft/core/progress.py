@@ -55,7 +55,7 @@ class Progress:
 
     def become_probe(self) -> None:
         """Start probing after `match`, or after the pending snapshot if there is one."""
-        if self.state == ProgressState.SNAPSHOT:
+        if self.state is ProgressState.SNAPSHOT:
             following = max(self.match, self.pending_snapshot) + 1
         else:
             following = self.match + 1
@@ -81,7 +81,7 @@ class Progress:
         self.inflight_bytes = 0
 
     def is_paused(self) -> bool:
-        return self.paused or self.state == ProgressState.SNAPSHOT
+        return self.paused or self.state is ProgressState.SNAPSHOT
 
     def inflights_full(self) -> bool:
         return (
@@ -98,7 +98,7 @@ class Progress:
 
     def sent_entries(self, count: int, size: int) -> None:
         """Record an append of `count` entries (possibly none) and `size` bytes, from `next` on."""
-        if self.state == ProgressState.REPLICATE:
+        if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count
                 last = self.next - 1
@@ -138,7 +138,7 @@ class Progress:
         """
         if rejected <= self.match:
             return False
-        if self.state == ProgressState.REPLICATE:
+        if self.state is ProgressState.REPLICATE:
             self.next = self.match + 1
         else:
             if self.next - 1 != rejected:
@@ -150,8 +150,8 @@ class Progress:
 
     def check_invariants(self) -> None:
         assert 0 <= self.match < self.next, f"match {self.match}, next {self.next}"
-        assert (self.state == ProgressState.SNAPSHOT) == (self.pending_snapshot > 0)
-        if self.state != ProgressState.REPLICATE:
+        assert (self.state is ProgressState.SNAPSHOT) == (self.pending_snapshot > 0)
+        if self.state is not ProgressState.REPLICATE:
             assert not self.inflights, f"{len(self.inflights)} inflight in {self.state.name}"
         if self.inflights:
             assert self.match < self.inflights[0][0]

@@ -14,25 +14,27 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from esker.raft.core.config import Config
+from esker.raft.core.kinds import MessageType, Role
 from esker.raft.core.log import RaftLog
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.read_queue import ReadQueue
 from esker.raft.core.storage import MemoryStorage, payload_bytes
 from esker.raft.core.tracker import Tracker
-from esker.raft.core.types import NONE, Entry, Position, ReadState, Role, Snapshot
+from esker.raft.core.types import NONE, Entry, Position, ReadState, Snapshot
 
 Logger = Callable[[str], None]
 """Receives one line per notable event in the core. Individual messages are not logged."""
 
-AFTER_APPEND = (
+AFTER_APPEND: Final = {
     MessageType.VOTE,
     MessageType.PRE_VOTE,
     MessageType.VOTE_RESPONSE,
     MessageType.PRE_VOTE_RESPONSE,
     MessageType.APPEND_RESPONSE,
-)
+}
 """Messages that make a promise about the sender's term, vote or log, and so must wait until that
 state is on disk. Otherwise a member could vote, lose power, forget the vote, and vote for a second
 candidate in the same term.
@@ -120,14 +122,14 @@ class Raft:
         The member forgets its leader. Otherwise it would reject every other candidate's pre-votes,
         and a cluster of such members would never elect anyone.
         """
-        assert self.role != Role.LEADER, "a leader does not campaign"
+        assert self.role is not Role.LEADER, "a leader does not campaign"
         self.tracker.votes.clear()
         self.role = Role.PRE_CANDIDATE
         self.leader = NONE
         self.note("is a pre-candidate")
 
     def become_candidate(self) -> None:
-        assert self.role != Role.LEADER, "a leader does not campaign"
+        assert self.role is not Role.LEADER, "a leader does not campaign"
         self._reset(self.term + 1)
         self.vote = self.id
         self.role = Role.CANDIDATE
@@ -135,7 +137,7 @@ class Raft:
 
     def become_leader(self) -> None:
         """Become leader and append a first entry, which commits all earlier ones (§5.4.2)."""
-        assert self.role == Role.CANDIDATE, f"a {self.role.name} cannot be elected"
+        assert self.role is Role.CANDIDATE, f"a {self.role.name} cannot be elected"
         self._reset(self.term)
         self.role = Role.LEADER
         self.leader = self.id
@@ -156,7 +158,7 @@ class Raft:
 
     def follow(self, leader: int) -> None:
         """Accept `leader` as the leader of the current term, and reset the election timer."""
-        if self.role != Role.FOLLOWER:
+        if self.role is not Role.FOLLOWER:
             self.become_follower(self.term, leader)
         self.leader = leader
         self.election_elapsed = 0
@@ -203,7 +205,7 @@ class Raft:
 
         Call this after an election timeout, or when something else shows that the leader is gone.
         """
-        if self.role == Role.FOLLOWER and self.leader != NONE:
+        if self.role is Role.FOLLOWER and self.leader != NONE:
             self.note(f"forgets its leader {self.leader}")
             self.leader = NONE
 
@@ -214,7 +216,7 @@ class Raft:
         hears from the leader rejects, and it becomes a follower again on the leader's next message.
         Reads stay correct too, because a leader confirms each one with a quorum.
         """
-        if self.role != Role.FOLLOWER or self.leader != member or member == NONE:
+        if self.role is not Role.FOLLOWER or self.leader != member or member == NONE:
             return
         self.forget_leader()
         self._campaign_soon(without=member)
@@ -236,26 +238,26 @@ class Raft:
         That candidate cannot get our vote, so this member is the better candidate. It may have
         campaigned already and lost only because the other member still had a leader then.
         """
-        if self.leader == NONE and self.role != Role.CANDIDATE:
+        if self.leader == NONE and self.role is not Role.CANDIDATE:
             self.election_elapsed = max(self.election_elapsed, self.election_timeout - 1)
 
     def hasten_election(self) -> None:
         """Campaign soon, unless a leader is known."""
-        if self.role == Role.FOLLOWER and self.leader == NONE:
+        if self.role is Role.FOLLOWER and self.leader == NONE:
             self._campaign_soon(without=NONE)
 
     # --- bookkeeping
 
     def count_committed(self, entries: list[Entry]) -> None:
         """Subtract the newly committed `entries` from `uncommitted_bytes`."""
-        if self.role == Role.LEADER:
+        if self.role is Role.LEADER:
             self.uncommitted_bytes -= payload_bytes(entries)
 
     def check_invariants(self) -> None:
         self.log.check_invariants()
         self.tracker.check_invariants()
         assert self.uncommitted_bytes >= 0
-        assert (self.role == Role.LEADER) == (self.leader == self.id)
+        assert (self.role is Role.LEADER) == (self.leader == self.id)
         if self.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
             assert self.leader == NONE
         if self.role in (Role.CANDIDATE, Role.LEADER):

@@ -7,18 +7,12 @@ from collections.abc import Callable, Sequence
 from esker.raft.core import election, follower, leader, read_index, step
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.config import Config
+from esker.raft.core.kinds import EntryType, Role
 from esker.raft.core.message import Message
 from esker.raft.core.raft import Logger, Raft
 from esker.raft.core.ready import AppendMark, Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import (
-    ConfState,
-    Entry,
-    EntryType,
-    HardState,
-    Role,
-    SoftState,
-)
+from esker.raft.core.types import ConfState, Entry, HardState, SoftState
 
 
 class RawNode:
@@ -55,7 +49,7 @@ class RawNode:
         if not data:
             return
         raft = self.raft
-        if raft.role == Role.LEADER:
+        if raft.role is Role.LEADER:
             leader.propose_data(raft, data)
         else:
             follower.forward_proposal(raft, [Entry(0, 0, EntryType.NORMAL, each) for each in data])
@@ -67,7 +61,7 @@ class RawNode:
         """
         raft = self.raft
         entries = [Entry(0, 0, EntryType.CONF_CHANGE, data)]
-        if raft.role == Role.LEADER:
+        if raft.role is Role.LEADER:
             leader.propose_entries(raft, entries)
         else:
             follower.forward_proposal(raft, entries)
@@ -88,19 +82,19 @@ class RawNode:
 
         It never arrives if the leader changes or a message is lost; retry with a new token.
         """
-        if self.raft.role == Role.LEADER:
+        if self.raft.role is Role.LEADER:
             read_index.read_index(self.raft, self.raft.id, token)
         else:
             follower.forward_read(self.raft, token)
 
     def send_delayed(self, *, commit: bool = True) -> None:
         """Send what `ready` held back for `delay` and, with `commit`, also for `notify`."""
-        if self.raft.role == Role.LEADER:
+        if self.raft.role is Role.LEADER:
             leader.send_delayed(self.raft, commit=commit)
 
     def transfer_leader(self, target: int) -> None:
         """Request a leadership transfer. It has succeeded once `target` becomes leader."""
-        if self.raft.role == Role.LEADER:
+        if self.raft.role is Role.LEADER:
             leader.transfer_leader(self.raft, target)
         else:
             follower.forward_transfer(self.raft, target)
@@ -123,17 +117,17 @@ class RawNode:
 
     def report_unreachable(self, peer: int) -> None:
         """Record that messages to `peer` were lost."""
-        if self.raft.role == Role.LEADER:
+        if self.raft.role is Role.LEADER:
             leader.unreachable(self.raft, peer)
 
     def report_connected(self, peer: int) -> None:
         """Record that a new connection to `peer` is open."""
-        if self.raft.role == Role.LEADER:
+        if self.raft.role is Role.LEADER:
             leader.connected(self.raft, peer)
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
         """Record the outcome of a snapshot transfer. Call this once per SNAPSHOT message."""
-        if self.raft.role == Role.LEADER:
+        if self.raft.role is Role.LEADER:
             leader.snapshot_reported(self.raft, peer, ok=ok)
 
     # --- outputs
@@ -220,7 +214,7 @@ class RawNode:
         if mark.term != raft.term:
             return
         raft.log.unstable.stable_to(mark.index, mark.log_term)
-        if raft.role == Role.LEADER:
+        if raft.role is Role.LEADER:
             leader.own_entries_durable(raft, raft.log.stable_index())
         else:
             election.own_vote_durable(raft)
@@ -238,7 +232,7 @@ class RawNode:
 
     def matches(self) -> dict[int, int]:
         """Each member's match index. Empty unless this member is the leader."""
-        if self.raft.role != Role.LEADER:
+        if self.raft.role is not Role.LEADER:
             return {}
         return {member: peer.match for member, peer in self.raft.tracker.progress.items()}
 

@@ -15,7 +15,8 @@ then also confirm the second, which may have arrived after a leader change.
 
 from __future__ import annotations
 
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import ReadState
 

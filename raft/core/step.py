@@ -7,19 +7,21 @@ role, and then dispatches on role and message type.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from esker.raft.core import election, follower, leader, read_index
 from esker.raft.core.conf_change import ConfChange, next_conf_state
 from esker.raft.core.errors import StepRejected
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.raft import Raft
-from esker.raft.core.types import NONE, ConfState, Role
+from esker.raft.core.types import NONE, ConfState
 
 Handler = Callable[[Raft, Message], None]
 
-FROM_LEADER = (MessageType.APPEND, MessageType.HEARTBEAT, MessageType.SNAPSHOT)
-VOTE_REQUESTS = (MessageType.VOTE, MessageType.PRE_VOTE)
-TERMLESS = (MessageType.PROPOSE, MessageType.READ_INDEX)
+FROM_LEADER: Final = {MessageType.APPEND, MessageType.HEARTBEAT, MessageType.SNAPSHOT}
+VOTE_REQUESTS: Final = {MessageType.VOTE, MessageType.PRE_VOTE}
+TERMLESS: Final = {MessageType.PROPOSE, MessageType.READ_INDEX}
 
 _CANDIDATE: dict[int, Handler] = {
     MessageType.PROPOSE: follower.on_propose,
@@ -28,7 +30,7 @@ _CANDIDATE: dict[int, Handler] = {
     MessageType.SNAPSHOT: follower.on_snapshot,
 }
 
-HANDLERS: dict[Role, dict[int, Handler]] = {
+HANDLERS: Final[dict[Role, dict[int, Handler]]] = {
     Role.FOLLOWER: {
         **_CANDIDATE,
         MessageType.READ_INDEX_RESPONSE: read_index.on_response,
@@ -156,7 +158,7 @@ def check_message(message: Message, own: int) -> None:
 def tick(raft: Raft) -> None:
     """Advance the clock: send heartbeats, check the quorum or start an election when due."""
     raft.election_elapsed += 1
-    if raft.role == Role.LEADER:
+    if raft.role is Role.LEADER:
         _tick_leader(raft)
     elif raft.election_elapsed >= raft.election_timeout:
         if raft.tracker.is_voter(raft.id):
@@ -171,7 +173,7 @@ def _tick_leader(raft: Raft) -> None:
     if raft.election_elapsed >= raft.config.election_ticks:
         raft.election_elapsed = 0
         leader.check_quorum(raft)
-        if raft.role != Role.LEADER:
+        if raft.role is not Role.LEADER:
             return
         if raft.transferee != NONE:
             raft.note(f"aborts the leadership transfer to {raft.transferee}")
@@ -193,7 +195,7 @@ def apply_conf_change(raft: Raft, change: ConfChange) -> ConfState:
     conf = next_conf_state(tracker.conf, change)
     tracker.reconfigure(conf, raft.log.last_index())
     raft.note(f"has voters {conf.voters}, learners {conf.learners}")
-    if raft.role != Role.LEADER:
+    if raft.role is not Role.LEADER:
         return conf
     if raft.transferee != NONE and not tracker.is_voter(raft.transferee):
         raft.end_transfer()
@@ -216,6 +218,6 @@ def applied_to(raft: Raft, index: int) -> None:
     """
     raft.log.applied_to(index)
     while raft.restoring and raft.restoring[0].index <= index:
-        assert raft.role == Role.FOLLOWER, f"a {raft.role.name} restores a snapshot"
+        assert raft.role is Role.FOLLOWER, f"a {raft.role.name} restores a snapshot"
         conf = raft.restoring.popleft().conf_state
         raft.tracker.restore(conf, raft.log.last_index() + 1)

@@ -2,32 +2,17 @@
 
 from __future__ import annotations
 
-from enum import IntEnum
-from typing import Annotated, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-NONE = 0
+from esker.raft.core.kinds import EntryType, Role
+
+NONE: Final = 0
 """The member ID that means "nobody", as in no vote or no known leader."""
 
 Natural = Annotated[int, msgspec.Meta(ge=0)]
 """Decoding rejects a negative one."""
-
-
-class EntryType(IntEnum):
-    """The kind of data in an entry."""
-
-    NORMAL = 0
-    CONF_CHANGE = 1
-
-
-class Role(IntEnum):
-    """The role of a member in its term."""
-
-    FOLLOWER = 0
-    PRE_CANDIDATE = 1
-    CANDIDATE = 2
-    LEADER = 3
 
 
 class Entry(msgspec.Struct, array_like=True, gc=False):

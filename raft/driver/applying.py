@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from esker.raft.core.conf_change import ConfChange, decode_conf_change
 from esker.raft.core.errors import ConfChangeRejected, StepRejected
-from esker.raft.core.types import ConfState, Entry, EntryType, Snapshot
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.state_machine import CommittedEntry, StateMachine
 from esker.raft.driver.wal_queue import WalQueue
 
-_CONF_CHANGE: Final = int(EntryType.CONF_CHANGE)
 _NOT_READ = (None, None)
 KEPT_BYTES_MAX: Final = 8 << 20
 """Decoded requests are kept for this many bytes of entries. Later ones are decoded again when they
@@ -139,7 +139,7 @@ class Applying:
                 self.installing = entries
                 return entries
             assert entries[0].index == self.applied + 1, (entries[0].index, self.applied)
-            if entries[0].type == _CONF_CHANGE:
+            if entries[0].type == EntryType.CONF_CHANGE:
                 done = self._apply_conf_change(entries[0])
             else:
                 done = self._apply(entries)
@@ -156,7 +156,7 @@ class Applying:
         """Apply the entries up to the next configuration change. Return how many completed."""
         batch = []
         for entry in entries[:1] if self._begun else entries:
-            if entry.type == _CONF_CHANGE:
+            if entry.type == EntryType.CONF_CHANGE:
                 break
             request = self._request_of(entry)
             batch.append(CommittedEntry(entry.index, entry.term, entry.data, request))

@@ -20,9 +20,10 @@ from dataclasses import replace
 
 from esker.raft.core.conf_change import ConfChange, encode_conf_change
 from esker.raft.core.errors import ProposalDropped
+from esker.raft.core.kinds import EntryType, Role
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import NONE, ConfState, EntryType, Position, Role, Snapshot
+from esker.raft.core.types import NONE, ConfState, Position, Snapshot
 from esker.raft.driver.applying import Applying
 from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.config import DriverConfig
@@ -160,7 +161,7 @@ class RaftDriver:
     @property
     def is_leader(self) -> bool:
         """Whether this member believes that it is the leader. It may already have been deposed."""
-        return self._handler.role == Role.LEADER
+        return self._handler.role is Role.LEADER
 
     @property
     def commit_index(self) -> int:

@@ -7,7 +7,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from esker.raft.core.errors import ProposalDropped, StepRejected
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
 from esker.raft.driver.applying import Applying
 from esker.raft.driver.outbox import Outbox

@@ -32,7 +32,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
@@ -43,7 +44,7 @@ WAIT_SECONDS: Final = 0.01
 EAGER_SECONDS: Final = 0.1
 """How long a member stays eager after forwarding a request; it will likely forward another."""
 
-_RESPONSES = (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE)
+_RESPONSES: Final = {MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE}
 
 
 class Outbox:
@@ -70,6 +71,7 @@ class Outbox:
         self._runner = runner
         self._clients_watch = clients_watch
         self._loop = asyncio.get_running_loop()
+        self._now = self._loop.time
         self._waiting = False
         self._committed_at = 0.0
         self._eager_until: dict[int, float] = {}
@@ -95,7 +97,7 @@ class Outbox:
         """Whether to send `member` a commit notice now. If not, one is scheduled."""
         if self._is_eager(member):
             return True
-        self._committed_at = self._loop.time()
+        self._committed_at = self._now()
         self._wait()
         return False
 
@@ -108,7 +110,7 @@ class Outbox:
         return busy
 
     def _is_eager(self, member: int) -> bool:
-        return member in self._eager or self._eager_until.get(member, 0.0) > self._loop.time()
+        return member in self._eager or self._eager_until.get(member, 0.0) > self._now()
 
     def _wait(self) -> None:
         if not self._waiting:
@@ -119,7 +121,7 @@ class Outbox:
         self._waiting = False
         if self._runner.running:
             # Right after a commit, the client's next write will probably carry the commit index.
-            writing = self._loop.time() - self._committed_at < WAIT_SECONDS / 2
+            writing = self._now() - self._committed_at < WAIT_SECONDS / 2
             if writing:
                 self._wait()
             self._node.send_delayed(commit=not writing)
@@ -127,7 +129,7 @@ class Outbox:
 
     def forwarded_by(self, member: int) -> None:
         """Record that `member` has forwarded a request, which makes it eager for a while."""
-        now = self._loop.time()
+        now = self._now()
         if self._waiting and self._eager_until.get(member, 0.0) < now:
             self._node.send_delayed()
         self._eager_until[member] = now + EAGER_SECONDS

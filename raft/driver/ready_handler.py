@@ -14,11 +14,12 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any
 
 from esker.raft.core.errors import ProposalDropped
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.ready import Ready, WalJob
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import NONE, Role, Snapshot
+from esker.raft.core.types import NONE, Snapshot
 from esker.raft.driver.applying import Applying
 from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.outbox import Outbox

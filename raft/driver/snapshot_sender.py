@@ -7,9 +7,9 @@ import logging
 
 import msgspec
 
+from esker.raft.core.kinds import Role
 from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
-from esker.raft.core.types import Role
 from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.state_machine import StateMachine
@@ -85,7 +85,7 @@ class SnapshotSender:
             self.ended(member, False)
             return
         raft = self._node.raft
-        if raft.role != Role.LEADER or raft.term != message.term:
+        if raft.role is not Role.LEADER or raft.term != message.term:
             await asyncio.get_running_loop().run_in_executor(None, source.close)
             self.ended(member, False)
             return

@@ -59,7 +59,7 @@ class WalQueue:
         self._hard_state = hard_state
         self._observe_marker = observe_marker
         self._deferred = False
-        self._loop = asyncio.get_running_loop()
+        self._now = asyncio.get_running_loop().time
         self._started: deque[float] = deque()
         self._finished: deque[tuple[float, float]] = deque(maxlen=_JOBS_REMEMBERED)
         self._idle = asyncio.Event()
@@ -71,7 +71,7 @@ class WalQueue:
 
     def waiting_seconds(self) -> float:
         """The age of the oldest pending job, or 0 if there is none."""
-        return self._loop.time() - self._started[0] if self._started else 0.0
+        return self._now() - self._started[0] if self._started else 0.0
 
     def longest_wait(self, since: float, until: float) -> float:
         """The most seconds of this interval that any one recent job has spent pending."""
@@ -93,14 +93,14 @@ class WalQueue:
         elif self._deferred:
             job = WalJob(self._hard_state, job.entries, job.snapshot)
         self._deferred = False
-        self._started.append(self._loop.time())
+        self._started.append(self._now())
         self._idle.clear()
         commit = job.hard_state.commit if sync and job.hard_state is not None else 0
         self.submitted_commit = max(self.submitted_commit, commit)
 
         def written() -> None:
             self.durable_commit = max(self.durable_commit, commit)
-            self._finished.append((self._started.popleft(), self._loop.time()))
+            self._finished.append((self._started.popleft(), self._now()))
             if not self._started:
                 self._idle.set()
             try:
@@ -124,10 +124,10 @@ class WalQueue:
         # A marker is valid only if the hard state's commit index covers it.
         state = self._hard_state
         state = state._replace(commit=max(state.commit, marker.index))
-        begun = self._loop.time()
+        begun = self._now()
 
         def written() -> None:
-            self._observe_marker(self._loop.time() - begun)
+            self._observe_marker(self._now() - begun)
             self.release(marker.index + 1)
             self._runner.wake()
 

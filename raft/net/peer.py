@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any
+from typing import Any, Final
 
 from esker.raft.codec import encode_message
 from esker.raft.core.message import Message
@@ -24,7 +24,7 @@ lasted at least the maximum is reopened immediately.
 """
 REPORT_SECONDS = 0.1
 """The minimum interval between reports of lost messages. One is enough to make Raft probe."""
-BUFFER_BYTES_MAX = 64 * 1024 * 1024
+BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
 """Messages to a peer are dropped while more than this is unsent: half a second at 1 Gbit/s. A long
 queue does not trigger an election, because delayed appends also show that the leader is alive.
 """

@@ -38,21 +38,21 @@ import struct
 import zlib
 from collections.abc import Iterator
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 FORMAT_VERSION = 1
 SECTOR_BYTES = 512
-DURABLE = 0x01
+DURABLE: Final = 0x01
 """Record flag: everything before this record had been synced when it was written."""
 
-_FRAME = struct.Struct("<IHBBI")
-_CHECKED = struct.Struct("<IBBQ")
-_WORD = struct.Struct("<IHBB")
+_FRAME: Final = struct.Struct("<IHBBI")
+_CHECKED: Final = struct.Struct("<IBBQ")
+_WORD: Final = struct.Struct("<IHBB")
 _CRC_BODY = struct.Struct("<6s2sI")
 _MAGIC = b"ESKERW"
-_TAILS = [bytes(zeros) + b"\xa5" for zeros in range(8)]
+_TAILS: Final = [bytes(zeros) + b"\xa5" for zeros in range(8)]
 _ZEROS = bytes(1 << 16)
-LENGTH_MAX = 0xFFFFFFFF
+LENGTH_MAX: Final = 0xFFFFFFFF
 
 
 class RecordKind(IntEnum):

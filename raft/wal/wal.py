@@ -38,7 +38,7 @@ import logging
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from esker.raft import codec
 from esker.raft.core.ready import WalJob
@@ -52,7 +52,7 @@ SEGMENT_BYTES = 64 << 20
 """A full-sized segment: rotation is rare, and it can still be read or deleted in one go."""
 RESERVE_BYTES = 64 << 20
 """A full-sized `reserve` file: enough for a last backend commit and one compaction."""
-SMALLEST_BYTES = 1 << 20
+SMALLEST_BYTES: Final = 1 << 20
 
 _RESERVE = "reserve"
 _NEXT = "next.tmp"

@@ -23,8 +23,9 @@ from esker.raft.core.conf_change import (
     ConfChangeType,
     encode_conf_change,
 )
-from esker.raft.core.message import Message, MessageType
-from esker.raft.core.types import ConfState, Entry, EntryType, Snapshot
+from esker.raft.core.kinds import EntryType, MessageType
+from esker.raft.core.message import Message
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.net.framing import HEAD_BYTES, FrameType, pack_frame, unpack_head
 from esker.raft.net.handshake import (
     CHALLENGE_BYTES,

@@ -11,8 +11,8 @@ from contextlib import ExitStack
 import msgspec
 
 from esker.raft.core.conf_change import ConfChangeType
-from esker.raft.core.message import MessageType
-from esker.raft.core.types import Entry, EntryType
+from esker.raft.core.kinds import EntryType, MessageType
+from esker.raft.core.types import Entry
 from esker.raft.net.framing import FrameType, pack_frame
 from esker.raft.net.handshake import StreamKind, Verdict
 from tests.cluster.harness import Cluster, Member

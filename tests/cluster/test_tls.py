@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from esker.raft.core.message import MessageType
+from esker.raft.core.kinds import MessageType
 from esker.raft.net.handshake import Verdict
 from tests.cluster.certificates import Authority
 from tests.cluster.eskerctl import ok, run

@@ -37,7 +37,8 @@ from esker.protocol.messages import TxnRequest
 from esker.protocol.status import MalformedMessage
 from esker.raft import codec
 from esker.raft.core.errors import RaftError, StepRejected
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.types import Entry, Snapshot
 from esker.raft.net.framing import FrameError, FrameParser, FrameType, pack_frame
 from esker.raft.net.handshake import HELLO_BYTES, NotAPeer, read_hello, read_hello_reply

@@ -31,7 +31,8 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.errors import ConfChangeRejected, ProposalDropped
-from esker.raft.core.types import Entry, EntryType, Role, Snapshot
+from esker.raft.core.kinds import EntryType, Role
+from esker.raft.core.types import Entry, Snapshot
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.property.raft_cluster import FIRST, Member, World

@@ -13,7 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.raft.codec import encode_message
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.types import Entry
 from esker.raft.net.accepting import Acceptor, IncomingHandshake
 from esker.raft.net.framing import FrameType, pack_frame

@@ -24,7 +24,7 @@ from esker.protocol.messages import (
     RangeRequest,
     TxnResponse,
 )
-from esker.raft.core.types import EntryType
+from esker.raft.core.kinds import EntryType
 from tests.model import Rejected
 from tests.simulation.accounts import PASSWORDS, ROOT, Accounts
 from tests.simulation.history import Applied, History, Operation, Violation

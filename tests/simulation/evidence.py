@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from esker.raft.core.conf_change import decode_conf_change
-from esker.raft.core.types import EntryType
+from esker.raft.core.kinds import EntryType
 from tests.faulty_disk import Directory
 from tests.simulation.history import History, Violation
 from tests.simulation.sim_cluster import SimMember

@@ -14,7 +14,8 @@ from typing import Any, NoReturn
 from esker.node.apply.applier import UNFINISHED
 from esker.node.apply.requests import decode
 from esker.node.member.parts import Parts
-from esker.raft.core.types import ConfState, EntryType, Role, SoftState
+from esker.raft.core.kinds import EntryType, Role
+from esker.raft.core.types import ConfState, SoftState
 from esker.raft.driver.state_machine import CommittedEntry
 from tests.simulation.journal import Journal
 from tests.simulation.promises import Promises
@@ -222,7 +223,7 @@ class History:
 
     def _role_changed(self, member: SimMember, soft: SoftState, term: int) -> None:
         self.journal.note("role", member.name, soft.role.name, term, soft.leader)
-        if soft.role != Role.LEADER:
+        if soft.role is not Role.LEADER:
             return
         number = member.parts.consensus.member_id
         leader = self.leaders.setdefault(term, (number, member.name))

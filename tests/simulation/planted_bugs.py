@@ -455,7 +455,7 @@ WATCHES = (
         ),
         (
             "mvcc.watch.watch_stream:WatchStream.notify_progress",
-            "if watcher.progress_notify and watcher.state == State.SYNCED and not self.full:",
+            "if watcher.progress_notify and watcher.state is State.SYNCED and not self.full:",
             "if watcher.progress_notify:",
         ),
         like="etcd PR 15695",

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from esker.node.member.parts import Parts
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.raft import Raft
-from esker.raft.core.types import Role
 from tests.faulty_disk import Directory
 from tests.simulation.sim_cluster import SimMember
 
@@ -83,7 +83,7 @@ class Promises:
 
         def check_sent(messages: Sequence[Message]) -> None:
             self._check_held(member, raft)
-            if raft.role == Role.LEADER:
+            if raft.role is Role.LEADER:
                 self._leads(member.name, raft)
             for message in messages:
                 if message.type in _GIVEN and not message.reject:

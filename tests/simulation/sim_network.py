@@ -17,7 +17,8 @@ from typing import Any
 
 from esker.raft.codec import decode_message, encode_message
 from esker.raft.core.errors import RaftError
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.net.handshake import VERSION, Hello, PeerIdentity, StreamKind, Verdict, judge
 from esker.raft.net.transport import (
     CallFailed,

@@ -19,7 +19,8 @@ import pytest
 from esker.node.apply.requests import CLUSTER
 from esker.node.member.parts import Parts
 from esker.protocol.messages import PutRequest
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from tests.simulation.history import History
 from tests.simulation.keeper import Keeper
 from tests.simulation.sabotage import Saboteur

@@ -19,7 +19,8 @@ from esker.raft.wal.format import FORMAT_VERSION
 from tests import baseline
 
 MODULES = """
-    raft.codec raft.core.conf_change raft.core.message raft.core.types raft.net.framing
+    raft.codec raft.core.conf_change raft.core.kinds raft.core.message raft.core.types
+    raft.net.framing
     raft.net.handshake raft.net.outgoing_stream raft.net.snapshot_stream raft.wal.format
     mvcc.lmdb.checksums mvcc.lmdb.generations mvcc.record mvcc.revision mvcc.schema
     node.apply.auth_store node.apply.lessor node.apply.lineage node.apply.members

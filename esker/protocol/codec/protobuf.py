@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from operator import methodcaller
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -19,13 +19,13 @@ from esker.protocol.kv import KeyValue
 _encode_string = methodcaller("encode", "utf-8", "surrogateescape")
 """A name or password from a command line need not be valid UTF-8."""
 
-_dicts = DictConverters(
+_dicts: Final = DictConverters(
     lambda field: _encode_string if field.kind is FieldKind.STRING else None,
     # Lists of key-values are a fifth faster this way. upb omits the default values itself.
     {KeyValue: msgspec.structs.asdict},
 )
 
-_writers: dict[type, Callable[[Any], bytes]] = {}
+_writers: Final[dict[type, Callable[[Any], bytes]]] = {}
 
 
 def writer(message_type: type) -> Callable[[Any], bytes]:

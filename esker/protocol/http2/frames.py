@@ -14,7 +14,7 @@ PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 HEADER: Final = Struct(">IBI")
 """`length << 8 | kind`, flags and stream ID. `struct` has no 3-byte integer."""
-HEADER_BYTES: Final = HEADER.size
+HEADER_BYTES: Final = 9
 FRAME_BYTES: Final = 16384
 """The default maximum payload. We neither send nor accept larger frames."""
 DEFAULT_WINDOW: Final = 65535
@@ -39,7 +39,8 @@ DATA: Final = int(Kind.DATA)
 HEADERS: Final = int(Kind.HEADERS)
 """Plain integers for the hot path: looking up an enum member takes ten times as long."""
 
-END_STREAM = ACK = 0x1
+END_STREAM: Final = 0x1
+ACK: Final = 0x1
 END_HEADERS: Final = 0x4
 PADDED: Final = 0x8
 WITH_PRIORITY: Final = 0x20

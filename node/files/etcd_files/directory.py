@@ -30,7 +30,8 @@ from esker.node.files.etcd_files.wal import EtcdWal, is_v2_request, read_wal, se
 from esker.protocol.codec.descriptors import protobuf_class
 from esker.protocol.fields import Uint32, Uint64
 from esker.protocol.messages import AlarmType, ApiMessage, Member
-from esker.raft.core.types import Entry, EntryType
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import Entry
 from esker.raft.net.sockets import PeerUrl
 
 DATABASE = "db"

@@ -21,7 +21,8 @@ from esker.node.files.etcd_files.convert import ConversionError
 from esker.protocol.codec.descriptors import protobuf_class
 from esker.protocol.fields import Uint32, Uint64
 from esker.protocol.messages import ApiMessage
-from esker.raft.core.types import Entry, EntryType
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import Entry
 
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _HEAD_BYTES, _SECTOR_BYTES = 8, 512

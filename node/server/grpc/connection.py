@@ -82,7 +82,7 @@ class GrpcConnection(ClientConnection):
         self._pinged = False
         self._http2.feed(data)
         if not self._parsing:
-            self._parsing, self.received_at = True, self.calls.loop.time()
+            self._parsing, self.received_at = True, self.calls.now()
             self.calls.scheduler.run(self.account, self._parse_frames)
         if self._parsing:
             self._update_reading()
@@ -130,7 +130,7 @@ class GrpcConnection(ClientConnection):
         stream_id, head, deadline = request.stream, request.head, inf
         if request.timeout and head.route is not None:
             try:
-                deadline = self.calls.loop.time() + parse_timeout(request.timeout)
+                deadline = self.calls.now() + parse_timeout(request.timeout)
             except RequestFailed as error:
                 head = GrpcHead(None, rejection=error.status, status=400)
         if head.http is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Mapping
+from typing import Final
 
 from esker.mvcc.steps import SLICE_BYTES
 from esker.node.kv.reader import response_bytes
@@ -29,7 +30,7 @@ from esker.protocol.status import (
 SLICED_BYTES_MIN = 1 << 20
 """A larger response is written in slices, as fast as the client reads them."""
 
-_RPC_HEADERS = JSON | {"Grpc-Metadata-Content-Type": "application/grpc"}
+_RPC_HEADERS: Final = JSON | {"Grpc-Metadata-Content-Type": "application/grpc"}
 
 
 class JsonApi:
@@ -95,7 +96,7 @@ class _JsonCall(Exchange):
     def __init__(
         self, calls: Calls, route: Route, channel: Channel, credentials: Credentials
     ) -> None:
-        self.rpc = UnaryCall(channel.account, credentials, self._encode, calls.loop.time())
+        self.rpc = UnaryCall(channel.account, credentials, self._encode, calls.now())
         self.response: asyncio.Future[Response] = calls.loop.create_future()
         self._calls = calls
         self._channel = channel

@@ -33,7 +33,8 @@ from esker.node.runtime.scheduler import Scheduler
 from esker.node.storage.compactor import Compactor
 from esker.protocol.errors import MemberNotFound, NotLeader
 from esker.protocol.messages import Member
-from esker.raft.core.types import Role, SoftState
+from esker.raft.core.kinds import Role
+from esker.raft.core.types import SoftState
 from esker.raft.driver.state_machine import CommittedEntry
 from tests.unit.node.apply_fixture import Machine
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from esker.raft.core.config import Config
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.ready import Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, Position, Role, Snapshot
+from esker.raft.core.types import ConfState, Entry, HardState, Position, Snapshot
 from tests.raft_status import status_of
 
 ELECTION_TICKS = 5

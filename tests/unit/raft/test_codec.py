@@ -7,7 +7,8 @@ import pytest
 
 from esker.raft import codec
 from esker.raft.core.errors import StepRejected
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.step import check_message
 from esker.raft.core.types import ConfState, Entry, Snapshot
 

@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 from esker.raft.core.errors import RaftError
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.types import Entry, Snapshot
 from esker.raft.net.handshake import (
     VERSION,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from esker.raft.core.message import MessageType
-from esker.raft.core.types import NONE, Entry, Position, Role
+from esker.raft.core.kinds import MessageType, Role
+from esker.raft.core.types import NONE, Entry, Position
 from tests.unit.raft.core_fixture import ELECTION_TICKS, Core, of_type
 
 FLOOR = Position(term=3, last_term=2, last_index=2)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from esker.raft.core.conf_change import ConfChange, ConfChangeType
-from esker.raft.core.message import NOTICE, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import NOTICE
 from esker.raft.core.progress import Progress
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core

@@ -19,10 +19,11 @@ from esker.raft.core.errors import (
     ProposalDropped,
     StepRejected,
 )
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, ReadState, Role, Snapshot
+from esker.raft.core.types import ConfState, Entry, HardState, ReadState, Snapshot
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core, append
 

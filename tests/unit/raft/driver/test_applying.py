@@ -10,7 +10,8 @@ from esker.raft.core.conf_change import (
     encode_conf_change,
 )
 from esker.raft.core.errors import StepRejected
-from esker.raft.core.types import ConfState, Entry, EntryType, Snapshot
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.applying import Applying
 from tests.unit.raft.driver_fixture import Machine
 

@@ -9,9 +9,10 @@ import msgspec
 import pytest
 
 from esker.raft.core.config import Config
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import EntryType, MessageType, Role
+from esker.raft.core.message import Message
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, EntryType, Role, Snapshot
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.checkpoints import ENTRY_OBJECT_BYTES, PAUSE_SECONDS, Checkpoints
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.runner import Runner

@@ -13,9 +13,10 @@ from esker.raft.core.conf_change import (
 )
 from esker.raft.core.config import Config
 from esker.raft.core.errors import ProposalDropped
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import EntryType, MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.ready import WalJob
-from esker.raft.core.types import ConfState, Entry, EntryType, HardState, Snapshot
+from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.driver.ticker import Ticker

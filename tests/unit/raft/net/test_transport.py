@@ -12,7 +12,8 @@ import pytest
 import uvloop
 
 from esker.raft.codec import encode_message
-from esker.raft.core.message import Message, MessageType
+from esker.raft.core.kinds import MessageType
+from esker.raft.core.message import Message
 from esker.raft.core.types import Entry, Snapshot
 from esker.raft.net.accepting import HANDSHAKES_MAX, IncomingHandshake
 from esker.raft.net.discovery import Discovery

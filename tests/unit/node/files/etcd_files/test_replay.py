@@ -8,7 +8,8 @@ from esker.node.files.etcd_files.convert import ConversionError
 from esker.node.files.etcd_files.replay import replay
 from esker.protocol import messages as m
 from esker.protocol.codec.protobuf import writer
-from esker.raft.core.types import Entry, EntryType
+from esker.raft.core.kinds import EntryType
+from esker.raft.core.types import Entry
 from tests.protobuf_messages import field
 from tests.unit.node.apply_fixture import Machine
 
