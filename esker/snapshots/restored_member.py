@@ -27,6 +27,7 @@ from esker.node.files.bootstrap import (
     BootstrapError,
     Directories,
     MemberIdentity,
+    bumps_at_birth,
     is_unused,
     lock_member,
     open_data,
@@ -154,7 +155,7 @@ class RestoredMember:
                 writes.write(CLUSTER, cluster)
                 if compacted > self._compacted:
                     writes.write(META, {SCHEDULED_COMPACTED_REV: encode_int(compacted)})
-        suffix = BUMP_AT_BIRTH if self._identity.source.endswith(BUMP_AT_BIRTH) else ""
+        suffix = BUMP_AT_BIRTH if bumps_at_birth(self._identity.source) else ""
         asyncio.run(bootstrap(config, f"{self._identity.cluster_id:x}+{revision}{suffix}"))
         os.rename(os.path.join(building, "member"), member)
         os.rmdir(building)

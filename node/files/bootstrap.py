@@ -69,6 +69,10 @@ meet. They are restored at different times, but must start at the same revision.
 """
 
 
+def bumps_at_birth(source: str) -> bool:
+    return source.endswith(BUMP_AT_BIRTH)
+
+
 class MemberIdentity(NamedTuple):
     """The member and cluster that a data directory belongs to, stored as the WAL's metadata.
 
@@ -93,7 +97,7 @@ class MemberIdentity(NamedTuple):
 
     def pack(self) -> bytes:
         """Release 0.4 would skip a bump at birth, and diverge. It refuses a list of pairs."""
-        fields, bumps = self._asdict(), self.is_restored and self.source.endswith(BUMP_AT_BIRTH)
+        fields, bumps = self._asdict(), self.is_restored and bumps_at_birth(self.source)
         return bytes(msgpack.packb(list(fields.items()) if bumps else fields))
 
     @classmethod

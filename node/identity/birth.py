@@ -18,10 +18,10 @@ from esker.mvcc.backend import META, Backend
 from esker.mvcc.schema import SCHEDULED_COMPACTED_REV, encode_int
 from esker.node.apply.members import Past, first_members, new_id
 from esker.node.files.bootstrap import (
-    BUMP_AT_BIRTH,
     BootstrapError,
     Directories,
     MemberIdentity,
+    bumps_at_birth,
     open_data,
     reopen_data,
 )
@@ -60,7 +60,7 @@ async def found(
     origin: int,
 ) -> None:
     """Give `origin` to restored files, or else write the initial state of the `listed` members."""
-    if bumps_at_birth(directory.found):
+    if awaits_bump(directory.found):
         await _bump_to_time_of(directory, origin)
         return
     if directory.found.condition is Condition.RESTORED:
@@ -78,8 +78,8 @@ async def found(
     await directory.load(opened)
 
 
-def bumps_at_birth(files: Files) -> bool:
-    return files.condition is Condition.RESTORED and files.state.source.endswith(BUMP_AT_BIRTH)
+def awaits_bump(files: Files) -> bool:
+    return files.condition is Condition.RESTORED and bumps_at_birth(files.state.source)
 
 
 async def _bump_to_time_of(directory: DataDirectory, origin: int) -> None:
@@ -201,7 +201,7 @@ async def _begin_alone(
         quota = applier.quota.bytes or directory.config.quota_backend_bytes
         if order.restores and order.quota > quota:
             applier.quota.apply(QuotaRequest(QuotaAction.SET, order.quota))
-        used = own.revision if bumps_at_birth(directory.found) else replica.store.current_rev
+        used = own.revision if awaits_bump(directory.found) else replica.store.current_rev
         revision = bumped(max(order.revision, used), clock_revision)
         opened.backend.put(META, SCHEDULED_COMPACTED_REV, encode_int(revision))
         removed = ",".join(f"{each.ID:x}" for each in own.members if own.member != each.ID)

@@ -39,13 +39,13 @@ from esker.node.apply.schema import (
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import (
     BUILDING,
-    BUMP_AT_BIRTH,
     FIRST_INDEX,
     STAGING,
     Directories,
     MemberIdentity,
     Opened,
     Opener,
+    bumps_at_birth,
     is_unused,
     lock_member,
     make_directory,
@@ -191,7 +191,7 @@ class DataDirectory:
         state = self.state_of(opened.identity, replica, wal.position())
         state.lineage = state.lineage.with_log(wal.snapshot, wal.committed())
         is_unborn = opened.identity.is_restored and not state.origin and is_unused(wal)
-        if is_unborn and state.source.endswith(BUMP_AT_BIRTH):
+        if is_unborn and bumps_at_birth(state.source):
             state.revision -= SAFE_BUMP  # No client has seen those revisions.
         return Files(Condition.RESTORED if is_unborn else Condition.INTACT, state)
 

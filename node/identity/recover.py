@@ -169,6 +169,15 @@ class Plan(NamedTuple):
         for party in self.parties:
             if party.is_busy:
                 raise RecoveryError(f"{party.name} is not ready to take part. See its log")
+        own = self.states[0]
+        has_never_run = own.source and not own.origin and sealed_for(own) is None
+        if has_never_run and not self.restores and len(self.states) < len(self.parties):
+            # They may have begun without it, and then it could not tell them from a successor.
+            raise RecoveryError(
+                f"{self.keeper.name} has not run since its restore, so there is nothing to recover"
+                " yet. Start the other members. To do without one, restore the rest again, and"
+                " leave it out of --initial-cluster"
+            )
         unnamed = [party for party in self.others if party.name not in self.lost]
         if silent := [party for party in unnamed if party.state is None]:
             lost = sorted({*self.lost, *(party.name for party in silent)})
@@ -189,7 +198,7 @@ class Plan(NamedTuple):
             assert best.state is not None
             if not best.has_data:
                 keep = "It is damaged or has etcd's files, so see its log"
-            elif self.restores or best.state.contains(self.states[0]):
+            elif self.restores or best.state.contains(own):
                 keep = "Run this beside it"
             else:
                 keep = f"Only one history can be kept. Run this beside it with {keeper} in --lost"

@@ -194,7 +194,7 @@ class Start:
             await birth.join(directory, self.flags, listed, decision, finding)
         else:
             origin = self._draw()
-            if birth.bumps_at_birth(directory.found):
+            if birth.awaits_bump(directory.found):
                 origin = birth.with_time(origin, self._clock_revision())
             await birth.found(directory, listed, decision, origin)
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import dataclass
-from math import inf
 
 from esker.mvcc.backend import BackendSize
 from esker.mvcc.lmdb.backend import OVERLAY_BYTES_MAX
@@ -58,7 +57,8 @@ class AutoDefrag(Feature):
 
     def __post_init__(self) -> None:
         self._retry_at: dict[int, float] = {}
-        self._applied, self._written, self._checked_at = 0, 0, inf
+        self._applied, self._written = 0, 0
+        self._checked_at: float | None = None
 
     async def run(self) -> None:
         while True:
@@ -68,7 +68,7 @@ class AutoDefrag(Feature):
     async def check(self) -> None:
         now = asyncio.get_running_loop().time
         applied, self._applied = self._applied, self.consensus.applied_index
-        seconds = max(CHECK_SECONDS, now() - self._checked_at)
+        seconds = max(CHECK_SECONDS, 0 if self._checked_at is None else now() - self._checked_at)
         rate = (self.database.written - self._written) / seconds
         self._written, self._checked_at = self.database.written, now()
         self._retry_at = {member: at for member, at in self._retry_at.items() if at > now()}

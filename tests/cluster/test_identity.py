@@ -407,15 +407,17 @@ def test_restores_in_quick_succession_repeat_no_revision(new_cluster: NewCluster
 
 
 def test_a_restored_member_that_goes_on_alone_is_bumped_once(new_cluster: NewCluster) -> None:
-    first, _ = cluster = new_cluster(2).start()
+    first, second = cluster = new_cluster(2).start()
     assert recover(first, "--yes", f"--snapshot={save(first)}").returncode == 0
     first.client.close()
     snapshot = save(first)
     for member in cluster:
         member.kill()
         member.wipe()
-        restore(member, snapshot, *cluster)
+    restore(first, snapshot, *cluster)
+    restore(second, snapshot, second)
     first.start()
+    second.start()
     wait_until("it goes on alone", lambda: recover(first, "--yes", "--lost=n2").returncode == 0)
     assert first.client.revision() <= revision_by_clock()
 

@@ -115,6 +115,19 @@ async def test_a_silent_member_must_be_named(site: Site) -> None:
     assert site["m1"].lives == 1
 
 
+@scenario
+async def test_a_restored_member_that_never_ran_cannot_replace_silent_peers(site: Site) -> None:
+    """It cannot know their origin, so it would give way to them if they had run, and returned."""
+    await site.found()
+    snapshot = await site.snapshot()
+    await site.wipe(THREE)
+    await site.restore(snapshot, "m1", THREE)
+    await site.stay("m1", Row.MISSING_PEERS)
+    with pytest.raises(RecoveryError, match="restore"):
+        await recover(site["m1"], "m2 m3")
+    await site.stay("m1", Row.MISSING_PEERS)
+
+
 @pytest.mark.parametrize("then", ["the other is kept", "it is given up"])
 @scenario
 async def test_a_member_with_more_writes_must_be_named(site: Site, then: str) -> None:
