@@ -38,6 +38,7 @@ from esker.client.discovery import discover
 from esker.client.errors import (
     AuthenticationFailed,
     AuthNotEnabled,
+    ChildFailed,
     Compacted,
     Corrupt,
     Error,
@@ -45,6 +46,7 @@ from esker.client.errors import (
     InvalidSettings,
     InvalidToken,
     JobLost,
+    JobRemoved,
     LeaseLost,
     LeaseNotFound,
     LockBusy,
@@ -55,6 +57,7 @@ from esker.client.errors import (
     NoSpace,
     OutcomeUnknown,
     PermissionDenied,
+    PoolBroken,
     PrefixQuotaExceeded,
     QueueEmpty,
     QueueFull,
@@ -65,6 +68,7 @@ from esker.client.errors import (
     RoleNotFound,
     RootRoleMissing,
     ScheduleAhead,
+    TimeLimitExceeded,
     TooManyRequests,
     Unavailable,
     UnhealthyCluster,
@@ -80,9 +84,12 @@ from esker.client.recipes.leading import Candidate
 from esker.client.recipes.locks import Lock
 from esker.client.recipes.mirror_content import Snapshot, View
 from esker.client.recipes.mirrors import Mirror
-from esker.client.recipes.queues.inspection import JobInfo, QueueStats
-from esker.client.recipes.queues.queue import Job, Queue
-from esker.client.recipes.schedules import Schedule, read_schedule
+from esker.client.recipes.queues.attempts import Job
+from esker.client.recipes.queues.inspection import QueueStats
+from esker.client.recipes.queues.processes import Child, ProcessLimits, ProcessPool
+from esker.client.recipes.queues.queue import Queue
+from esker.client.recipes.queues.records import AttemptInfo, JobInfo
+from esker.client.recipes.schedules import Schedule, check_schedule, read_schedule
 from esker.client.recipes.ticks import Tick
 from esker.client.settings import Settings
 from esker.client.transport.call import Call
@@ -90,6 +97,7 @@ from esker.protocol import messages, rpcs
 from esker.protocol.kv import Event, EventType, KeyValue
 
 __all__ = [
+    "AttemptInfo",
     "AuthNotEnabled",
     "AuthenticationFailed",
     "BlockingCall",
@@ -104,6 +112,8 @@ __all__ = [
     "BlockingWatch",
     "Call",
     "Candidate",
+    "Child",
+    "ChildFailed",
     "Claim",
     "Client",
     "Compacted",
@@ -117,6 +127,7 @@ __all__ = [
     "Job",
     "JobInfo",
     "JobLost",
+    "JobRemoved",
     "KeyClient",
     "KeyValue",
     "Lease",
@@ -132,7 +143,10 @@ __all__ = [
     "NoSpace",
     "OutcomeUnknown",
     "PermissionDenied",
+    "PoolBroken",
     "PrefixQuotaExceeded",
+    "ProcessLimits",
+    "ProcessPool",
     "Queue",
     "QueueEmpty",
     "QueueFull",
@@ -149,6 +163,7 @@ __all__ = [
     "Settings",
     "Snapshot",
     "Tick",
+    "TimeLimitExceeded",
     "TooManyRequests",
     "TxnResult",
     "Unavailable",
@@ -160,6 +175,7 @@ __all__ = [
     "UserNotFound",
     "View",
     "Watch",
+    "check_schedule",
     "connect",
     "connect_blocking",
     "discover",

@@ -39,7 +39,7 @@ class Client(KeyClient):
         super().__init__(settings, endpoints)
         self._expiry = Expiry()
         self._updates = Batcher(partial(Updates, self._expiry))
-        self._queues = Queues()
+        self._queues = Queues(self._expiry)
 
     async def close(self) -> None:
         """Give back this process's jobs, revoke its leases and close its connections.

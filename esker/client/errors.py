@@ -4,7 +4,7 @@
     Unavailable       nothing changed; the client has retried for as long as it was allowed to
     OutcomeUnknown    a write may or may not have been applied, now or later
 
-All of them derive from `Error`.
+All of them derive from `Error`, except for the two that interrupt a job in a child process.
 """
 
 from __future__ import annotations
@@ -63,7 +63,35 @@ class LockLost(LeaseLost):
 
 
 class JobLost(LockLost):
-    """The claim on a job was lost. Unless the job was just done, it is delivered again."""
+    """The claim on a job was lost. Unless it was just done or removed, it is delivered again."""
+
+
+class TimeLimitExceeded(BaseException):
+    """Raised in a job's child process when its time is up. Like KeyboardInterrupt, it passes
+    through `except Exception`. The process is killed if the job does not end soon.
+    """
+
+
+class JobRemoved(BaseException):
+    """Raised in the same way when someone removes the job."""
+
+
+class ChildFailed(Error):
+    """A call in a child process has raised an exception, or the process has died.
+
+    Attributes:
+        message: The traceback.
+        error_type: The full name of the exception's class.
+        was_signaled: The child got a signal to shut down during the call.
+    """
+
+    def __init__(self, message: str, error_type: str = "", was_signaled: bool = False) -> None:
+        super().__init__(message)
+        self.error_type, self.was_signaled = error_type, was_signaled
+
+
+class PoolBroken(Error):
+    """A pool can start no more children, because the process that forks them was killed."""
 
 
 class QueueEmpty(Error):

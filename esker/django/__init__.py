@@ -1,12 +1,13 @@
 """A backend for Django's Tasks framework. docs/django.md is its guide.
 
 management/   `manage.py esker_worker`
-worker        takes jobs, runs their tasks, and enqueues the periodic ones
-threads       where a worker runs the project's code
+worker        the process that holds the claims: takes jobs, and enqueues the periodic tasks
+runner        the project's code, in the worker's children: tasks, signals and log handlers
+logs          passes the worker's log records to a child
 backend       `TaskBackend`: Django's interface, and its transactions
 cluster       the member and the client, which each process opens on first use
-store         the keys: a job and a record for each task
-records       what is stored about a task
+store         the keys; adding a task, and finding it by its ID
+records       a job's payload, and how a job becomes a `TaskResult`
 options       the setting, checked
 framework     `django.tasks` or its backport
 """

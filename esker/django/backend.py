@@ -3,20 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from django.core import checks
 from django.db import connections
 
 from esker.django import framework
-from esker.django.cluster import store_of
+from esker.django.cluster import client_of
 from esker.django.options import Options, Periodic
 from esker.django.records import Record, moment
+from esker.django.store import Store
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Task(framework.Task):
+    """Its fields are the further arguments of `@task`."""
+
+    time_limit: float | None = None
 
 
 class TaskBackend(framework.BaseTaskBackend):
     """The `BACKEND` of an entry in `TASKS`. Creating one opens nothing."""
 
+    task_class = Task
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -25,6 +35,15 @@ class TaskBackend(framework.BaseTaskBackend):
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
         self.config = Options.of(alias, self.options)
+
+    def validate_task(self, task: Any) -> None:
+        super().validate_task(task)
+        limit = getattr(task, "time_limit", None)
+        if limit is not None and not (isinstance(limit, int | float) and limit > 0):
+            raise ValueError(f"`time_limit` must be a positive number of seconds, not {limit!r}")
+
+    def _store(self) -> Store:
+        return Store(client_of(self.config), self.alias, self.config, self.queues)
 
     def enqueue(self, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
         """Add a task, once the caller's transactions have committed.
@@ -35,22 +54,25 @@ class TaskBackend(framework.BaseTaskBackend):
         self.validate_task(task)
         record = Record.new(task, args, kwargs)
         result = record.result_of(task, self.alias)
-        opened = store_of(self.alias, self.config)
-        opened.run(lambda store: store.check_room(record))
+        store, databases = (
+            self._store(),
+            _in_transactions() if self.config.enqueue_on_commit else [],
+        )
 
         def add() -> None:
-            opened.run(lambda store: store.add(record))
+            store.add(record, is_checked=bool(databases))
             object.__setattr__(result, "enqueued_at", moment(record.enqueued_at))
             framework.signals.task_enqueued.send(type(self), task_result=result)
 
-        if self.config.enqueue_on_commit:
-            _after_commits(add)
+        if databases:
+            store.check_room(record)
+            _after_commits(databases, add)
         else:
             add()
         return result
 
     def get_result(self, result_id: str) -> Any:
-        record = store_of(self.alias, self.config).run(lambda store: store.current(result_id))
+        record = self._store().find(result_id)
         if record is None:
             raise framework.TaskResultDoesNotExist(result_id)
         return record.result(self.alias)
@@ -69,9 +91,12 @@ class TaskBackend(framework.BaseTaskBackend):
         return Record.new(task, periodic.args, periodic.kwargs)
 
 
-def _after_commits(action: Callable[[], None]) -> None:
-    """Call `action` once every database that is in an atomic block has committed it."""
-    databases = [each for each in connections.all(initialized_only=True) if each.in_atomic_block]
+def _in_transactions() -> list[Any]:
+    return [each for each in connections.all(initialized_only=True) if each.in_atomic_block]
+
+
+def _after_commits(databases: Sequence[Any], action: Callable[[], None]) -> None:
+    """Call `action` once all of these have committed their atomic blocks."""
     pending = len(databases)
 
     def committed() -> None:
@@ -82,5 +107,3 @@ def _after_commits(action: Callable[[], None]) -> None:
 
     for database in databases:
         database.on_commit(committed)
-    if not databases:
-        action()

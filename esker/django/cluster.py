@@ -10,18 +10,12 @@ from __future__ import annotations
 import atexit
 import os
 import threading
-from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 import esker
 from esker.client import BlockingClient, Client
-from esker.client.runtime.background import Runner
-from esker.client.runtime.forks import PerProcess
 from esker.django.options import Options
-from esker.django.store import Store
-
-Result = TypeVar("Result")
 
 
 def connect(options: Options, stack: ExitStack, **defaults: Any) -> Client:
@@ -39,39 +33,30 @@ def connect(options: Options, stack: ExitStack, **defaults: Any) -> Client:
     return stack.enter_context(member).connect(**settings)
 
 
-class BlockingStore:
-    """A `Store` for any thread. It stays open until the process ends."""
-
-    def __init__(self, alias: str, options: Options) -> None:
-        self._runner, self._stack, self._owner = Runner(), ExitStack(), os.getpid()
-        kv = connect(options, self._stack)
-        self._stack.enter_context(BlockingClient(kv, self._runner))
-        self._store = Store(kv, alias, options.result_ttl)
-        atexit.register(self._close)
-
-    def run(self, call: Callable[[Store], Coroutine[Any, Any, Result]]) -> Result:
-        return self._runner.run(lambda: call(self._store))
-
-    def _close(self) -> None:
-        if self._owner == os.getpid():
-            self._stack.close()
-
-
 class _Opened:
+    """The clients of one process, which stay open until it ends."""
+
     def __init__(self) -> None:
-        self.lock = threading.Lock()
-        self.stores: list[tuple[str, Options, BlockingStore]] = []
+        self.lock, self.stack = threading.Lock(), ExitStack()
+        self.clients: list[tuple[Options, BlockingClient]] = []
 
 
-_opened = PerProcess(_Opened)
+_opened: dict[int, _Opened] = {}
+"""By process ID."""
 
 
-def store_of(alias: str, options: Options) -> BlockingStore:
-    opened = _opened.get()
+def client_of(options: Options) -> BlockingClient:
+    opened = _opened.get(os.getpid()) or _opened.setdefault(os.getpid(), _Opened())
     with opened.lock:
-        for known_alias, known_options, store in opened.stores:
-            if (known_alias, known_options) == (alias, options):
-                return store
-        store = BlockingStore(alias, options)
-        opened.stores.append((alias, options, store))
-        return store
+        for known, client in opened.clients:
+            if known == options:
+                return client
+        client = opened.stack.enter_context(BlockingClient(connect(options, opened.stack)))
+        opened.clients.append((options, client))
+        atexit.register(_close)
+        return client
+
+
+def _close() -> None:
+    if opened := _opened.get(os.getpid()):
+        opened.stack.close()

@@ -10,8 +10,9 @@ import msgspec
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 
-from esker.client.recipes.queues.queue import ATTEMPTS
-from esker.client.recipes.schedules import Rule
+from esker.client import check_schedule
+
+_Seconds = Annotated[float, msgspec.Meta(gt=0, le=1e9)]
 
 
 class Periodic(msgspec.Struct, forbid_unknown_fields=True):
@@ -27,7 +28,7 @@ class Periodic(msgspec.Struct, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         if self.cron is not None and self.tz is None:
             self.tz = settings.TIME_ZONE
-        Rule.of(every=self.every, offset=0, cron=self.cron, tz=self.tz)
+        check_schedule(every=self.every, cron=self.cron, tz=self.tz)
 
 
 class Options(msgspec.Struct, forbid_unknown_fields=True, rename="upper"):
@@ -41,8 +42,9 @@ class Options(msgspec.Struct, forbid_unknown_fields=True, rename="upper"):
     secret: str | list[str] | None = None
     client: dict[str, Any] = {}
     schedules: dict[str, Periodic] = {}
-    max_attempts: Annotated[int, msgspec.Meta(ge=1)] = ATTEMPTS
-    result_ttl: Annotated[float, msgspec.Meta(gt=0, le=1e9)] = 86400
+    max_attempts: Annotated[int, msgspec.Meta(ge=1)] = 25
+    result_ttl: _Seconds = 86400
+    failure_ttl: _Seconds = 30 * 86400
     enqueue_on_commit: bool = True
 
     def __post_init__(self) -> None:

@@ -1,4 +1,4 @@
-"""What is stored about a task, as JSON, and how it becomes Django's `TaskResult`.
+"""A call of a task as JSON, and how it and its job become Django's `TaskResult`.
 
 Times are in Unix seconds, so they do not depend on `USE_TZ`.
 """
@@ -6,9 +6,8 @@ Times are in Unix seconds, so they do not depend on `USE_TZ`.
 from __future__ import annotations
 
 import json
-import time
-import traceback
-import uuid
+import secrets
+import zlib
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Literal
@@ -16,13 +15,15 @@ from typing import Any, Literal
 import msgspec
 from django.conf import settings
 from django.utils import timezone
+from msgspec.structs import replace
 
+from esker.client import JobInfo
 from esker.django import framework
 
 VALUE_BYTES_MAX = 256 << 10
-"""The request that enqueues a task has its arguments three times, and a member takes 1.5 MiB."""
+"""A task's result has both its arguments and its return value, and a job may have 1 MiB."""
 _ERRORS_MAX = 5
-_TRACEBACK_CHARACTERS_MAX = 8000
+_REMOVED = "esker.client.errors.JobRemoved", "the task was removed from its queue"
 
 Status = Literal["READY", "RUNNING", "FAILED", "SUCCESSFUL"]
 
@@ -35,8 +36,21 @@ def storable(value: object, what: str) -> Any:
     return json.loads(text)
 
 
+def encode_result(value: object, error: tuple[str, str] | None = None) -> str:
+    """Return the result of a task that has returned. `error` says why its value was not stored."""
+    return json.dumps([value, error], separators=(",", ":"))
+
+
+def tag_of(queue: str) -> str:
+    """Return how the IDs of a queue's tasks start, so that an ID says where to look."""
+    return f"{zlib.crc32(queue.encode(errors='surrogateescape')) & 0xFFFF:04x}"
+
+
 class Record(msgspec.Struct, omit_defaults=True):
-    """A call of a task, and what has become of it. `errors` has class paths and tracebacks."""
+    """A call of a task, and what has become of it. `errors` has class paths and tracebacks.
+
+    A job's payload is the record as it was enqueued. The rest is derived from the job.
+    """
 
     task: str
     args: list[Any]
@@ -58,12 +72,13 @@ class Record(msgspec.Struct, omit_defaults=True):
     def new(cls, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Record:
         """Raises TypeError or ValueError if the arguments cannot be stored."""
         stored_args, stored_kwargs = storable([args, kwargs], "a task's arguments")
+        queue = str(task.queue_name)
         return cls(
             task.module_path,
             stored_args,
             stored_kwargs,
-            id=uuid.uuid4().hex,
-            queue=str(task.queue_name),
+            id=_new_id(queue),
+            queue=queue,
             priority=int(task.priority),
             run_after=task.run_after.timestamp() if task.run_after else None,
         )
@@ -76,21 +91,43 @@ class Record(msgspec.Struct, omit_defaults=True):
         """Unlike msgspec's encoder, Python's keeps NaN and lone surrogates."""
         return json.dumps(msgspec.to_builtins(self), separators=(",", ":")).encode()
 
-    def start(self, worker_id: str) -> None:
-        self.status, self.finished_at = "RUNNING", None
-        self.last_attempted_at = time.time()
-        self.started_at = self.started_at or self.last_attempted_at
-        self.worker_ids.append(worker_id)
+    def repeated(self) -> Record:
+        """Return another call with the same arguments."""
+        return replace(self, id=_new_id(self.queue))
 
-    def finish(self, status: Status) -> None:
-        self.status, self.finished_at = status, time.time()
+    @classmethod
+    def of(cls, job: JobInfo, earlier: Record | None = None) -> Record:
+        """`earlier` is what release 0.4 has stored about the attempts that it has made."""
+        if earlier and earlier.status == "SUCCESSFUL":
+            return earlier
+        record = replace(earlier) if earlier else cls.decode(job.value)
+        attempts = [each for each in job.history if each.started or not earlier]
+        record.worker_ids = [*record.worker_ids, *(each.worker for each in attempts)]
+        errors = [(each.error_type or "builtins.Exception", each.error) for each in attempts]
+        record.errors = [*record.errors, *(each for each in errors if each[1])]
+        if times := [each.started.timestamp() for each in attempts if each.started]:
+            record.started_at, record.last_attempted_at = record.started_at or times[0], times[-1]
+        record.status, record.finished_at = "RUNNING" if job.worker else "READY", None
+        if job.state in ("done", "dead", "removed"):
+            record.status, record.finished_at = "FAILED", job.time.timestamp()
+        if job.state == "done":
+            record.return_value, error = json.loads(job.result or "[null, null]")
+            if error:
+                record.errors.append(tuple(error))
+            else:
+                record.status = "SUCCESSFUL"
+        elif job.state == "removed" and not (record.errors and record.errors[-1][0] == _REMOVED[0]):
+            record.errors.append(_REMOVED)
+        del record.errors[:-_ERRORS_MAX]
+        return record
 
-    def add_error(self, error: BaseException) -> None:
-        text, half = "".join(traceback.format_exception(error)), _TRACEBACK_CHARACTERS_MAX // 2
-        if len(text) > _TRACEBACK_CHARACTERS_MAX:
-            text = f"{text[:half]}\n...\n{text[-half:]}"
-        path = f"{type(error).__module__}.{type(error).__qualname__}"
-        self.errors = [*self.errors, (path, text)][-_ERRORS_MAX:]
+    def without_job(self) -> Record:
+        """Return what a record of release 0.4 means if its job is gone."""
+        if self.finished_at is not None:
+            return self
+        finished_at = self.last_attempted_at or self.enqueued_at
+        errors = [*self.errors, _REMOVED]
+        return replace(self, status="FAILED", finished_at=finished_at, errors=errors)
 
     def result(self, alias: str) -> Any:
         """Return the `TaskResult`. Raises ImportError if this release does not have the task."""
@@ -123,6 +160,10 @@ class Record(msgspec.Struct, omit_defaults=True):
         # The class is frozen, and Django's own backends set the value like this.
         object.__setattr__(result, "_return_value", self.return_value)
         return result
+
+
+def _new_id(queue: str) -> str:
+    return tag_of(queue) + secrets.token_hex(14)
 
 
 def moment(seconds: float | None) -> datetime | None:

@@ -1,107 +1,91 @@
-"""The keys of a backend. For the alias `default`:
+"""The keys of a backend, and how a site adds and finds tasks. For the alias `default`:
 
-    tasks/default.QUEUE/...        a queue. A job has its task's ID, and its first `Record`
-    tasks/default/results/ID       the latest `Record`, which expires
-    tasks/default/workers/ID       exists while that worker is alive
-    tasks/default/schedules/NAME   the election of a periodic task
-
-A worker that dies cannot update a record, so a reader corrects its status from the other keys.
+tasks/default.QUEUE/...        a queue. A task is a job with its ID, which is kept once it ends
+tasks/default/schedules/NAME   the election of a periodic task
+tasks/default/queues/QUEUE     says that this queue has been used, if `QUEUES` does not
+tasks/default/results/ID       a `Record` that release 0.4 has stored, which expires
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
+from typing import Any
 
-from esker.client import Client, JobLost, Queue, op
-from esker.client.recipes.expiry import Expiry
-from esker.client.recipes.queues.layout import Layout
-from esker.django.records import Record
+from esker.client import BlockingClient, JobInfo
+from esker.django.options import Options
+from esker.django.records import Record, tag_of
 
-_UNFINISHED_SECONDS = 30 * 86400
-"""The record of a job that was removed must expire too. A worker can do without a record."""
+
+class Keys:
+    def __init__(self, alias: str) -> None:
+        self.queue = f"tasks/{alias}."
+        self.schedules = f"tasks/{alias}/schedules/"
+        self.used_queues = f"tasks/{alias}/queues/"
+        self.earlier_records = f"tasks/{alias}/results/"
+
+
+def job_of(record: Record, options: Options) -> dict[str, Any]:
+    """Return the arguments of `Queue.put`, and note that the task is enqueued now."""
+    record.enqueued_at = time.time()
+    return {
+        "value": record.encode(),
+        "id": record.id,
+        "priority": record.priority,
+        "at": None if record.run_after is None else datetime.fromtimestamp(record.run_after, UTC),
+        "keep": options.result_ttl,
+    }
+
+
+def has_earlier_record(job: JobInfo) -> bool:
+    """Whether release 0.4 has made an attempt at it."""
+    return bool(job.history) and job.history[0].started is None
 
 
 class Store:
-    def __init__(self, kv: Client, alias: str, result_ttl: float) -> None:
-        self.kv, self._prefix, self._result_ttl = kv, f"tasks/{alias}", result_ttl
-        self._expiry = Expiry()
+    """`queues` is the backend's `QUEUES`. If that is empty, any name is allowed."""
 
-    def queue(self, name: str) -> Queue:
-        return self.kv.queue(f"{self._prefix}.{name}")
+    def __init__(
+        self, kv: BlockingClient, alias: str, options: Options, queues: Collection[str]
+    ) -> None:
+        self._kv, self._keys, self._options, self._queues = kv, Keys(alias), options, queues
 
-    def worker_key(self, worker_id: str) -> str:
-        return f"{self._prefix}/workers/{worker_id}"
-
-    def election(self, schedule: str) -> str:
-        return f"{self._prefix}/schedules/{schedule}"
-
-    async def check_room(self, record: Record) -> None:
+    def check_room(self, record: Record) -> None:
         """Raises QueueFull."""
-        await self.queue(record.queue).check_room(2 * len(record.encode()))
+        self._kv.queue(self._keys.queue + record.queue).check_room(len(record.encode()))
 
-    async def add(
-        self, record: Record, commit: Callable[..., Awaitable[object]] | None = None
-    ) -> None:
-        """Write a task's job and its record in one transaction, which may be a tick's `commit`."""
-        record.enqueued_at = time.time()
-        due = None if record.run_after is None else datetime.fromtimestamp(record.run_after, UTC)
-        queue = self.queue(record.queue)
-        job = queue.put_op(record.encode(), id=record.id, priority=record.priority, at=due)
-        await self._write(record, commit or self._commit, job)
+    def add(self, record: Record, *, is_checked: bool) -> None:
+        """After `check_room`, this does not raise QueueFull."""
+        queue, job = self._kv.queue(self._keys.queue + record.queue), job_of(record, self._options)
+        if not self._queues:
+            self._kv.put(self._keys.used_queues + record.queue, "")
+        if is_checked:
+            self._kv.txn_once(then=[queue.put_op(**job)])
+        else:
+            queue.put(**job)
 
-    async def save(self, record: Record) -> None:
-        await self._write(record, self._commit)
+    def find(self, task_id: str) -> Record | None:
+        queues = self._queues or self._used_queues()
+        tagged = [name for name in queues if task_id.startswith(tag_of(name))]
+        if (job := self._find_job(task_id, tagged)) is None:  # The IDs of release 0.4 have no tag.
+            earlier = self._earlier(task_id)
+            if earlier and earlier.status == "SUCCESSFUL":
+                return earlier
+            job = self._find_job(task_id, [earlier.queue] if earlier else {*queues} - {*tagged})
+        if job is not None:
+            return Record.of(job, self._earlier(task_id) if has_earlier_record(job) else None)
+        earlier = self._earlier(task_id)  # A worker of that release may have finished it meanwhile.
+        return earlier.without_job() if earlier else None
 
-    async def saved(self, result_id: str) -> Record | None:
-        """Return a record as it was written."""
-        pair = await self.kv.get(self._key(result_id))
+    def _used_queues(self) -> list[str]:
+        prefix = self._keys.used_queues
+        return [pair.key.decode()[len(prefix) :] for pair in self._kv.range(prefix, prefix=True)]
+
+    def _find_job(self, task_id: str, queues: Iterable[str]) -> JobInfo | None:
+        jobs = (self._kv.queue(self._keys.queue + name).get(task_id) for name in queues)
+        return next(filter(None, jobs), None)
+
+    def _earlier(self, task_id: str) -> Record | None:
+        pair = self._kv.get(self._keys.earlier_records + task_id)
         return Record.decode(pair.value) if pair else None
-
-    async def current(self, result_id: str) -> Record | None:
-        """Return a record with the status that its task has now."""
-        pair = await self.kv.get(self._key(result_id))
-        while pair is not None:
-            record = Record.decode(pair.value)
-            if record.status == "SUCCESSFUL":
-                return record
-            marker = Layout(f"{self._prefix}.{record.queue}".encode()).marker + record.id.encode()
-            worker = self.worker_key(record.worker_ids[-1] if record.worker_ids else "")
-            found = await self.kv.txn(then=[op.get(key) for key in (pair.key, marker, worker)])
-            if found.found(0) == [pair]:
-                queued_at = sum(each.create_revision for each in found.found(1))
-                _correct(record, pair.mod_revision, queued_at, is_alive=bool(found.found(2)))
-                return record
-            pair = next(iter(found.found(0)), None)
-        return None
-
-    def _key(self, result_id: str) -> str:
-        return f"{self._prefix}/results/{result_id}"
-
-    async def _commit(self, *operations: op.Operation) -> object:
-        return await self.kv.txn_once(then=operations)
-
-    async def _write(
-        self, record: Record, commit: Callable[..., Awaitable[object]], *others: op.Operation
-    ) -> None:
-        key, value, ttl = self._key(record.id), record.encode(), self._result_ttl
-        if record.finished_at is None:
-            wait = max(0, (record.run_after or 0) - time.time())
-            ttl += min(wait, 1e9) + _UNFINISHED_SECONDS
-        await self._expiry.write(
-            self.kv, ttl, lambda lease: commit(op.put(key, value, lease=lease), *others)
-        )
-
-
-def _correct(record: Record, written_at: int, queued_at: int, *, is_alive: bool) -> None:
-    """The times are revisions. `queued_at` is 0 if the task's job neither waits nor runs."""
-    if record.status == "FAILED":
-        if queued_at > written_at:  # Its dead letter was retried.
-            record.status, record.finished_at = "READY", None
-    elif not queued_at:
-        record.add_error(JobLost("the task was removed, or has lost too many workers"))
-        record.status = "FAILED"
-        record.finished_at = record.last_attempted_at or record.enqueued_at
-    elif not is_alive:
-        record.status = "READY"

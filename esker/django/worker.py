@@ -1,125 +1,125 @@
-"""Takes a backend's jobs, runs their tasks, and enqueues the periodic ones."""
+"""The process that holds a backend's claims. It leaves all of the project's code to `Runner`."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
-import secrets
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any
 
-from esker.client import Client, Job, Lock
-from esker.django import framework
+from esker.client import ChildFailed, Client, Error, Job, JobInfo, Lock, ProcessPool, Queue
+from esker.django import logs
 from esker.django.backend import TaskBackend
-from esker.django.records import Record, storable
-from esker.django.store import Store
-from esker.django.threads import Threads
+from esker.django.records import Record
+from esker.django.runner import Runner
+from esker.django.store import Keys, has_earlier_record, job_of
+
+log = logging.getLogger("esker.django")
+
+_SWEEP_SECONDS_MAX = 3600
+_REPORT_SECONDS = 30
+"""The time limit for a log handler, or for the receivers of `task_enqueued`."""
 
 
 class Worker:
-    """`report` gets a task's record after each attempt."""
+    """`periodic` has a call of each schedule's task, by the schedule's name."""
 
-    def __init__(self, backend: TaskBackend, kv: Client, report: Callable[[Record], None]) -> None:
-        self.id = f"{socket.gethostname()[:40]}:{os.getpid()}:{secrets.token_hex(4)}"
-        self._backend, self._report = backend, report
-        self._store = Store(kv, backend.alias, backend.config.result_ttl)
+    def __init__(
+        self, backend: TaskBackend, kv: Client, pool: ProcessPool, periodic: Mapping[str, Record]
+    ) -> None:
+        self.id = f"{socket.gethostname()}:{os.getpid()}"
+        self._kv, self._pool, self._periodic = kv, pool, periodic
+        self._options, self._keys = backend.config, Keys(backend.alias)
+        self._lists_queues = bool(backend.queues)
+        self._time_limits: dict[str, float | None] = {}
 
     async def run(self, queues: Sequence[str], *, concurrency: int, drain: float, ttl: int) -> None:
         """Run until canceled, and then drain. A second cancellation ends that."""
-        store, config = self._store, self._backend.config
         async with AsyncExitStack() as stack:
-            await stack.enter_async_context(store.kv.presence(store.worker_key(self.id), ttl=ttl))
+            stack.push_async_callback(self._pool.stop_children)
+            await stack.enter_async_context(logs.forwarded(partial(self._call, Runner.log)))
+            await stack.enter_async_context(self._kv)
             # Each has its own election, so a new one does not wait for the old workers to stop.
-            threads = Threads(1)
-            for name in config.schedules:
-                follow = partial(self._follow, name, threads)
-                leading = store.kv.leading(store.election(name), self.id, follow, ttl=ttl)
+            for name in self._periodic:
+                follow = partial(self._follow_schedule, name)
+                leading = self._kv.leading(self._keys.schedules + name, self.id, follow, ttl=ttl)
                 await stack.enter_async_context(leading)
-            crews = [
+            stack.callback(asyncio.create_task(self._expire_failures(queues)).cancel)
+            workers = [
                 asyncio.create_task(
-                    store.queue(name).work(
-                        partial(self._attempt, Threads(concurrency)),
+                    self._queue(name).work(
+                        self._attempt,
                         concurrency=concurrency,
                         drain=drain,
                         ttl=ttl,
-                        max_attempts=config.max_attempts,
+                        max_attempts=self._options.max_attempts,
+                        is_isolated=True,
                     )
                 )
                 for name in queues
             ]
             try:
-                done, _ = await asyncio.wait(crews, return_when=asyncio.FIRST_COMPLETED)
+                done, _ = await asyncio.wait(workers, return_when=asyncio.FIRST_COMPLETED)
                 done.pop().result()
             finally:
-                for crew in crews:
-                    crew.cancel()
-                await asyncio.gather(*crews, return_exceptions=True)
+                for worker in workers:
+                    worker.cancel()
+                await asyncio.gather(*workers, return_exceptions=True)
 
-    async def _follow(self, name: str, threads: Threads, lock: Lock) -> None:
-        periodic = self._backend.config.schedules[name]
-        async for tick in lock.ticks(
-            name, cron=periodic.cron, tz=periodic.tz, every=periodic.every
-        ):
-            record = self._backend.record_of(periodic)
-            await self._store.check_room(record)
-            await self._store.add(record, tick.commit)
-            await threads.run(partial(self._send, framework.signals.task_enqueued, record))
+    def _queue(self, name: str) -> Queue:
+        return self._kv.queue(self._keys.queue + name)
 
-    async def _attempt(self, threads: Threads, job: Job) -> None:
-        record = await self._store.saved(job.id) or Record.decode(job.value)
+    async def _attempt(self, job: Job) -> None:
+        earlier = await self._earlier_record(info := job.info)
+        record, failure = Record.of(info, earlier), None
         if record.status == "SUCCESSFUL":  # Its worker was lost just before it deleted the job.
             return
-        record.start(self.id)
-        await self._store.save(record)
-        value, failure = await threads.run(partial(self._call, record))
-        error = failure or _keep(record, value)
-        if error is None:
-            record.finish("SUCCESSFUL")
-        else:
-            record.add_error(error)
-            # A task that has returned has done its work, so it is not repeated for its value.
-            if failure is None or job.is_last_attempt:
-                record.finish("FAILED")
-            else:
-                record.status = "READY"
-        await self._store.save(record)
-        self._report(record)
-        if record.finished_at is not None:
-            await threads.run(partial(self._send_finished, record, error))
-        if isinstance(failure, Exception):
-            raise failure
-        if failure is not None:
-            raise RuntimeError(f"the task raised {failure!r}") from failure
+        async with self._pool.child() as child:
+            try:
+                if record.task not in self._time_limits:
+                    limit = await child.call(Runner.time_limit_of, record.task, job=job)
+                    self._time_limits[record.task] = limit
+                limit = self._time_limits[record.task]
+                result = await child.call(Runner.run, record, job=job, time_limit=limit)
+                job.set_result(result, keep=self._options.result_ttl)
+            except ChildFailed as error:
+                failure = error
+            info = await job.end(failure)
+            try:
+                await child.call(Runner.finish, Record.of(info, earlier), info, failure)
+            except ChildFailed as error:
+                log.error("cannot report the end of %s %s: %s", record.task, job.id, error)
 
-    def _call(self, record: Record) -> object:
-        """An `async` task gets a loop of its own, and its ORM calls come back to this thread."""
-        result = record.result(self._backend.alias)
-        framework.signals.task_started.send(type(self._backend), task_result=result)
-        context = [framework.TaskContext(task_result=result)] if result.task.takes_context else []
-        return result.task.call(*context, *result.args, **result.kwargs)
+    async def _earlier_record(self, job: JobInfo) -> Record | None:
+        if not has_earlier_record(job):
+            return None
+        pair = await self._kv.get(self._keys.earlier_records + job.id)
+        return Record.decode(pair.value) if pair else None
 
-    def _send_finished(self, record: Record, error: BaseException | None) -> None:
-        """Receivers expect a failure in `sys.exc_info`."""
-        try:
-            if error is not None:
-                raise error
-        except BaseException:
-            self._send(framework.signals.task_finished, record)
-        else:
-            self._send(framework.signals.task_finished, record)
+    async def _follow_schedule(self, name: str, lock: Lock) -> None:
+        rule, queue_name = self._options.schedules[name], self._periodic[name].queue
+        queue = self._queue(queue_name)
+        if not self._lists_queues:
+            await self._kv.put(self._keys.used_queues + queue_name, "")
+        async for tick in lock.ticks(name, cron=rule.cron, tz=rule.tz, every=rule.every):
+            job = job_of(record := self._periodic[name].repeated(), self._options)
+            await queue.check_room(len(job["value"]))
+            if await tick.commit(queue.put_op(**job)):
+                await self._call(Runner.announce, record)
 
-    def _send(self, signal: Any, record: Record) -> None:
-        """Django logs a receiver's error. It must not repeat the task."""
-        signal.send_robust(type(self._backend), task_result=record.result(self._backend.alias))
+    async def _expire_failures(self, queues: Sequence[str]) -> None:
+        seconds = self._options.failure_ttl
+        while True:
+            for name in queues:
+                try:
+                    await self._queue(name).remove_dead(older_than=seconds)
+                except Error as error:
+                    log.warning("cannot delete the expired failures of %s: %s", name, error)
+            await asyncio.sleep(min(_SWEEP_SECONDS_MAX, seconds / 20))
 
-
-def _keep(record: Record, value: object) -> Exception | None:
-    """Set the return value, or return why it cannot be stored."""
-    try:
-        record.return_value = storable(value, "a task's return value")
-    except Exception as error:
-        return error
-    return None
+    async def _call(self, method: Callable[..., object], argument: object) -> None:
+        async with asyncio.timeout(_REPORT_SECONDS), self._pool.child() as child:
+            await child.call(method, argument)

@@ -91,7 +91,7 @@ def test_listing(endpoint: str) -> None:
 def test_retrying_and_removing(endpoint: str) -> None:
     with shop(endpoint):
         assert run("queue", "retry", "shop/mail", at=endpoint).code
-        assert run("queue", "remove", "shop/mail", "running", at=endpoint).code
+        assert run("queue", "remove", "shop/mail", "unknown", at=endpoint).code
         assert run("queue", "remove", "shop/mail", "--dead", at=endpoint).code
         assert listed(endpoint, "queue", "retry", "shop/mail", "first", "later") == 2
         assert listed(endpoint, "queue", "remove", "shop/mail", "--dead", "--yes") == 1

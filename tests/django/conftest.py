@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from textwrap import dedent
+from typing import Any
 
 import pytest
 
@@ -34,6 +35,7 @@ class Project:
     def __init__(self, python: str, home: Path, stack: ExitStack) -> None:
         self.python, self.home, self._stack = python, home, stack
         self.options: dict[str, object] = {}
+        self.variables: dict[str, str] = {}
 
     def environment(self, **extra: str) -> dict[str, str]:
         return os.environ | {
@@ -41,6 +43,7 @@ class Project:
             "DJANGO_SETTINGS_MODULE": "settings",
             "PROJECT_HOME": str(self.home),
             "OPTIONS": json.dumps(self.options),
+            **self.variables,
             **extra,
         }
 
@@ -53,6 +56,17 @@ class Project:
         done = self.run("-c", PREAMBLE + dedent(code), **extra)
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
+
+    def enqueue(self, task: str, *arguments: str) -> str:
+        return self._drive("enqueue", task, *arguments)
+
+    def reach(self, task_id: str, status: str) -> dict[str, Any]:
+        return self._drive("reach", task_id, status)
+
+    def _drive(self, *arguments: str) -> Any:
+        done = self.run("-m", "drive", *arguments)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)
 
     def start(self, *arguments: str, **extra: str) -> subprocess.Popen[bytes]:
         command = [self.python, "-m", *arguments]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from contextlib import suppress
@@ -9,6 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 
+import esker
 from tests.cluster.harness import ROOT, Member, free_port, wait_until
 from tests.django.conftest import Project
 
@@ -57,22 +59,16 @@ def test_sigterm_lets_tasks_finish_and_gives_back_the_rest(project: Project) -> 
     project.script(f"reach(wait_for.get_result({slow!r}), 'SUCCESSFUL')")
 
 
-def test_sigterm_for_the_child_of_a_task_ends_only_that(project: Project) -> None:
-    project.worker()
-    project.script("""
-        assert reach(end_a_child.enqueue(), 'SUCCESSFUL').return_value == -15
-        reach(echo.enqueue(1), 'SUCCESSFUL')
-    """)
-
-
 def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone: Member) -> None:
     project.options = {"ENDPOINTS": [alone.client_url], "MAX_ATTEMPTS": 1}
-    result_id = project.script("print(crash.enqueue().id)")
-    assert project.worker("--ttl=2").wait(30) == -9
-    project.script(f"assert reach(crash.get_result({result_id!r}), 'READY').attempts == 1")
-    assert project.worker("--ttl=2").wait(30) == -9  # Now that it has run alone, it is the cause.
+    task_id = project.enqueue("wait_for", "ever")
+    for attempt in (1, 2):  # The first loss never makes it a dead letter.
+        worker = project.worker("--ttl=2")
+        project.wait_for_note("waiting ever", attempt)
+        worker.kill()
+        assert project.reach(task_id, "READY")["attempts"] == attempt
     project.worker()
-    project.script(f"assert reach(crash.get_result({result_id!r}), 'FAILED').errors")
+    assert [kind for kind, _ in project.reach(task_id, "FAILED")["errors"]] == ["JobLost"] * 2
 
 
 def test_a_worker_stops_during_an_outage(project: Project, alone: Member) -> None:
@@ -92,12 +88,12 @@ def test_two_workers_enqueue_a_periodic_task_once(project: Project) -> None:
     project.worker()
     project.worker()
     project.wait_for_note("echo tick", 4)
-    project.script("""
-        import esker, json
-        pairs = esker.connect_blocking("./kv").range("tasks/default/results/", prefix=True)
-        seconds = sorted(json.loads(pair.value)["enqueued_at"] for pair in pairs)
-        assert seconds[-1] - seconds[0] > len(seconds) - 2.5
-    """)
+    with esker.connect_blocking(str(project.home / "kv")) as kv:
+        prefix = b"tasks/default.default/result:"
+        ids = [pair.key.removeprefix(prefix).decode() for pair in kv.range(prefix, prefix=True)]
+        jobs = map(kv.queue("tasks/default.default").get, ids)
+        seconds = sorted(json.loads(job.value)["enqueued_at"] for job in jobs)
+    assert seconds[-1] - seconds[0] > len(seconds) - 2.5
 
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]], ids=["plain", "preload"])

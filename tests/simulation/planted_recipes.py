@@ -61,32 +61,45 @@ _QUEUE = (
     bug(
         "claim-too-wide",
         "a claim deletes a job that was put between its jobs after they were listed",
-        ("client.recipes.queues.runs:Run.claiming", "[none_newer, *exist]", "exist"),
+        ("client.recipes.queues.transactions:claiming", "[none_newer, *exist]", "exist"),
     ),
     bug(
         "job-early",
-        "delayed jobs become ready together with an earlier one",
-        ("client.recipes.queues.backlog:Backlog._move_due", "time_ns() + 1", "time_ns() + 10**9"),
+        "delayed jobs are claimed before they are due",
+        ("client.recipes.queues.backlog:Backlog.available", "e.time <= now", "e.time <= now + 1e9"),
     ),
     bug(
         "shutdown-charged",
-        "closing a client costs its jobs an attempt",
-        ("client.recipes.queues.backlog:Backlog.requeue_all_of", "is_crash=False", "is_crash=True"),
+        "the jobs of a worker that has announced its shutdown are charged an attempt",
+        ("client.recipes.queues.recovery:recover", "draining_key not in keys", "True"),
     ),
     bug(
         "suspect-in-company",
-        "a job whose worker has died does not wait for the running ones",
-        ("client.recipes.queues.solitude:Solitude.start", "and self._running", "and False"),
+        "jobs whose worker has died run together again",
+        (
+            "client.recipes.queues.planner:Planner._available",
+            "self._probation.until <= self._now",
+            "True",
+        ),
     ),
     bug(
         "successor-refused",
-        "a claim does not mark its IDs as running, so a put under one of them is refused",
-        ("client.recipes.queues.runs:Run.claiming", "job.id, RUNNING", "job.id, WAITING"),
+        "a claimed job still counts as waiting, so a put under its ID is refused",
+        (
+            "client.recipes.queues.transactions:claiming",
+            "DeleteRangeRequest(layout.waiting + entry.id)",
+            "RangeRequest(key)",
+        ),
+    ),
+    bug(
+        "removal-ignored",
+        "a job ends as usual although it has been removed",
+        ("client.recipes.queues.transactions:ending", "range_end, known_at", "range_end, 1 << 60"),
     ),
     bug(
         "worker-asleep",
         "an idle worker ignores a new job",
-        ("client.recipes.queues.backlog:Backlog.follow", "if is_put:\n", "if False:\n"),
+        ("client.recipes.queues.backlog:Backlog.follow", "entries.add(entry)", "pass"),
     ),
 )
 

@@ -3,7 +3,8 @@
 Leases are therefore renewed, and pings answered, whatever the calling thread is doing. Nothing here
 knows about the protocol; each method only carries a call over to that loop.
 
-client           `BlockingClient`
-recipes, keys    the twins of the objects that it returns
-twins            turns an asyncio method into a blocking one
+client                   `BlockingClient`
+recipes, keys, queues    the twins of the objects that it returns
+handlers                 runs the handler of `work` in threads or child processes
+twins                    turns an asyncio method into a blocking one
 """

@@ -1,19 +1,17 @@
-"""The blocking twin of a queue, and the threads in which its handlers run."""
+"""The blocking twin of a queue."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
-from contextvars import Context, copy_context
-from functools import partial
+from contextlib import ExitStack
 from inspect import iscoroutinefunction
-from typing import NamedTuple
 
+from esker.client.blocking.handlers import Handler, Processes, Threads
 from esker.client.blocking.twins import Twin, calling, holding, passing, wrapping
-from esker.client.recipes.queues.queue import ATTEMPTS, Job, Queue
-from esker.client.runtime.background import Runner, interrupt
-from esker.client.runtime.termination import delaying_sigterm
-from esker.client.runtime.threads import mask_signals, thread_starter
+from esker.client.recipes.queues.outcomes import ATTEMPTS
+from esker.client.recipes.queues.processes import ProcessLimits
+from esker.client.recipes.queues.queue import Queue
+from esker.client.runtime.background import Errand, Runner
+from esker.client.runtime.termination import stopping_on_signals
 
 
 class BlockingQueue(Twin[Queue]):
@@ -25,44 +23,59 @@ class BlockingQueue(Twin[Queue]):
 
     def work(
         self,
-        handler: Callable[[Job], object],
+        handler: Handler,
         *,
         concurrency: int = 1,
         drain: float = 25,
         ttl: int = 10,
         max_attempts: int = ATTEMPTS,
         retry_after: float | None = None,
+        processes: bool | ProcessLimits = False,
     ) -> None:
         """Like `Queue.work`, with `handler` in `concurrency` threads. It drains after Ctrl-C, or
         after any other exception in the calling thread, and then passes that on.
 
         A thread cannot be canceled. Instead, its calls to the client raise JobLost.
+
+        With `processes`, the handler runs in forked children instead, which can be stopped, and
+        whose crashes cost only their own job an attempt. Pass True, or the `ProcessLimits`.
         """
         if iscoroutinefunction(handler):
             raise TypeError("`handler` must be a plain function in the blocking client")
-        threads, errand = _Threads(self._runner, handler, concurrency), self._runner.errand()
+        if not isinstance(processes, bool | ProcessLimits):
+            raise TypeError(
+                "`processes` must be True or ProcessLimits; `concurrency` is the number"
+            )
 
         async def work() -> None:
             try:
                 await self._inner.work(
-                    threads.handle,
+                    handlers.handle,
                     concurrency=concurrency,
                     drain=drain,
                     ttl=ttl,
                     max_attempts=max_attempts,
                     retry_after=retry_after,
+                    is_isolated=bool(processes),
                 )
             finally:
-                threads.stop()
+                await handlers.stop()
 
-        with delaying_sigterm(lambda: None):  # The inner `work` has a block that stops it.
-            try:
-                errand.start(work)
-                errand.wait()
-            finally:
-                errand.cancel()
-                errand.join()
-        errand.result()
+        handlers: Threads | Processes
+        # The inner `work` has a block that stops it.
+        with stopping_on_signals(lambda: None), ExitStack() as stack:
+            if processes:
+                limits = ProcessLimits() if processes is True else processes
+                connections = self._inner._kv._channel.pool  # noqa: SLF001
+                handlers = Processes(connections, handler, limits, ttl)
+                stack.enter_context(handlers.pool)
+            else:
+                handlers = Threads(self._runner, handler)
+            errand = self._runner.errand()
+            stack.callback(_cancel_and_wait, errand)  # This one is for a second Ctrl-C.
+            stack.callback(_cancel_and_wait, errand)
+            errand.start(work)
+            errand.result()
 
     count = calling(Queue.count)
     put = calling(Queue.put)
@@ -71,64 +84,13 @@ class BlockingQueue(Twin[Queue]):
     take = holding(Queue.take, lambda _runner, job: job)
     stats = calling(Queue.stats)
     list = wrapping(Queue.list, Runner.iterate)
+    get = calling(Queue.get)
     retry = calling(Queue.retry)
     remove = calling(Queue.remove)
     retry_dead = calling(Queue.retry_dead)
     remove_dead = calling(Queue.remove_dead)
 
 
-class _Call(NamedTuple):
-    """`context` has the job's fence. `result` gets what the handler has raised, if anything."""
-
-    job: Job
-    context: Context
-    result: asyncio.Future[BaseException | None]
-
-
-class _Threads:
-    """They start as needed and then stay, so that each can keep its database connections."""
-
-    def __init__(self, runner: Runner, handler: Callable[[Job], object], limit: int) -> None:
-        self._runner, self._handler, self._limit = runner, handler, limit
-        self._start_thread = thread_starter("esker.work")
-        self._calls: asyncio.Queue[_Call | None] = asyncio.Queue()
-        self._started = self._busy = 0
-
-    async def handle(self, job: Job) -> None:
-        call = _Call(job, copy_context(), asyncio.get_running_loop().create_future())
-        self._calls.put_nowait(call)
-        self._busy += 1
-        if self._started < min(self._busy, self._limit):
-            self._started += 1
-            self._start_thread(self._serve)
-        if failure := await call.result:
-            raise failure if isinstance(failure, Exception) else RuntimeError(repr(failure))
-
-    def stop(self) -> None:
-        for _ in range(self._started):
-            self._calls.put_nowait(None)
-
-    def _serve(self) -> None:
-        mask_signals(blocked=False)
-        call = self._runner.run(partial(self._report_and_wait, None, None))
-        while call is not None:
-            failure = call.context.run(self._run, call.job)
-            call = self._runner.run(partial(self._report_and_wait, call, failure))
-
-    def _run(self, job: Job) -> BaseException | None:
-        interrupt.set(job.check)
-        try:
-            job.check()  # It may have been lost while all threads were busy.
-            self._handler(job)
-        except BaseException as error:
-            return error
-        return None
-
-    async def _report_and_wait(
-        self, call: _Call | None, failure: BaseException | None
-    ) -> _Call | None:
-        if call is not None:
-            self._busy -= 1
-            if not call.result.done():
-                call.result.set_result(failure)
-        return await self._calls.get()
+def _cancel_and_wait(errand: Errand[None]) -> None:
+    errand.cancel()
+    errand.join()

@@ -117,5 +117,5 @@ async def lead_in_thread(
             await asyncio.wait([ended])
             break
         claim.lose("this process is stepping down")
-    if failure := ended.result():
+    if (failure := ended.result()) is not None:
         raise failure if isinstance(failure, Exception) else RuntimeError(repr(failure))

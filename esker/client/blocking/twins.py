@@ -116,7 +116,7 @@ def entered(runner: Runner, manager: AbstractAsyncContextManager[Result]) -> Ite
         if holder.is_alive:
             holder.home.call_soon(leave.set)
             holder.join()
-        if failure and not (holder.is_alive and isinstance(failure, LeaseNotFound)):
+        if failure is not None and not (holder.is_alive and isinstance(failure, LeaseNotFound)):
             raise failure
         if holder.is_alive and holder.is_done:
             holder.result()

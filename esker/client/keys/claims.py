@@ -172,10 +172,10 @@ class Part(Claim):
         super().check_if_known()
 
     def lose(self, reason: str) -> errors.LeaseLost:
-        """A write that comes after its end says nothing about the other parts."""
-        if self._is_over:
-            return self._session.lost(str(self._error or "its block has ended"))
-        return super().lose(reason)
+        """The loss of one part says nothing about the others."""
+        if not self._is_over:
+            self.end(self._session.lost(reason))
+        return self._session.lost(str(self._error or "its block has ended"))
 
     def fence(self, name: Data | None = None) -> AbstractContextManager[None]:
         return fence.fenced(self._channel.pool, op.to_bytes(name or self.marks[-1][0]), self)

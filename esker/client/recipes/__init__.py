@@ -5,7 +5,7 @@ leading, ticks         campaigning in the background; a holder's schedule
 schedules              when ticks fall, and what is stored about them
 updates                read-modify-write
 expiry, presence       keys that expire; a key that is written again after a loss
-queues, backlog        job queues; their keys, and finding an unclaimed job
+queues/                job queues
 batches                lets concurrent updates, or puts to a queue, share a transaction
 mirrors                a local copy of some keys
 mirror_follower        keeps it current, and confirms that it is

@@ -45,11 +45,11 @@ an extra lease, or puts more keys on one.
 """
 
 
-def check_ttl(ttl: float) -> None:
+def check_ttl(ttl: float, name: str = "ttl") -> None:
     if not isinstance(ttl, int | float):
-        raise TypeError(f"`ttl` must be a number of seconds, not {ttl!r}")
+        raise TypeError(f"`{name}` must be a number of seconds, not {ttl!r}")
     if not 0 < ttl < inf:
-        raise ValueError(f"`ttl` must be a positive number of seconds, or None, not {ttl!r}")
+        raise ValueError(f"`{name}` must be a positive number of seconds, or None, not {ttl!r}")
 
 
 class Expiry:
@@ -64,15 +64,22 @@ class Expiry:
     ) -> Result:
         """Call `send` with the ID of a lease that lasts for at least `ttl` seconds from now."""
         for _ in range(_ATTEMPTS):
-            lease = _take(self._buckets, ttl) or await self._grants.submit(kv, b"", ttl)
+            lease = await self.lease(kv, ttl)
             try:
                 return await send(lease)
             except LeaseNotFound:
-                # After a restore, the others are gone too. Concurrent writes must not each drop
-                # the leases that were granted since.
-                if any(each.id == lease for each in self._buckets.copy().values()):
-                    self._buckets.clear()
+                self.forget(lease)
         raise Unavailable(f"the write was not applied: its lease ended first, {_ATTEMPTS} times")
+
+    async def lease(self, kv: KeyClient, ttl: float) -> int:
+        """Return such an ID, for one key."""
+        return _take(self._buckets, ttl) or await self._grants.submit(kv, b"", ttl)
+
+    def forget(self, lease: int) -> None:
+        """Call this after LeaseNotFound. After a restore, the other leases are gone too."""
+        # Concurrent writes must not each drop the leases that were granted since.
+        if any(each.id == lease for each in self._buckets.copy().values()):
+            self._buckets.clear()
 
 
 class _Grants:

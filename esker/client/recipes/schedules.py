@@ -179,6 +179,13 @@ class Schedule(NamedTuple):
         return f"every {self.every:.12g}s{offset}"
 
 
+def check_schedule(
+    *, every: float | None = None, offset: float = 0, cron: str | None = None, tz: str | None = None
+) -> None:
+    """Raise ValueError if `Lock.ticks` would, so that a mistake shows before any election."""
+    Rule.of(every=every, offset=offset, cron=cron, tz=tz)
+
+
 def read_schedule(pair: KeyValue) -> Schedule | None:
     """Return the schedule that a key `LOCK.ticks/NAME` stores, or None for any other pair."""
     lock, infix, name = pair.key.partition(INFIX)

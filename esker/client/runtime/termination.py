@@ -1,4 +1,7 @@
-"""Lets work wind down before SIGTERM ends a program that does not handle that signal itself."""
+"""Lets work wind down before SIGTERM or SIGHUP ends a program that does not handle them itself.
+
+The program then ends with SystemExit, so that its `finally` blocks run, as they do after Ctrl-C.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,12 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from esker.client.runtime.forks import PerProcess
+
+_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
 
 
 class _Block(NamedTuple):
@@ -24,7 +29,7 @@ class _Termination:
 
     def __init__(self) -> None:
         self.blocks: list[_Block] = []
-        self.handler: object = None
+        self.handlers: dict[int, object] = {}
         self.is_requested = False
 
     def request(self) -> None:
@@ -37,9 +42,15 @@ class _Termination:
         if self.is_requested:
             for block in list(self.blocks):
                 block.left.wait()
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        for number, handler in self.handlers.items():
+            if signal.getsignal(number) is handler:
+                signal.signal(number, signal.SIG_DFL)
         if self.is_requested:
-            signal.raise_signal(signal.SIGTERM)
+            self.is_requested = False
+            with suppress(RuntimeError):  # Otherwise asyncio would log the exit of a task.
+                if task := asyncio.current_task():
+                    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+            raise SystemExit
 
 
 _termination = PerProcess(_Termination)
@@ -88,15 +99,16 @@ async def until_threads_have_stopped() -> None:
 
 
 @contextmanager
-def delaying_sigterm(stop: Callable[[], object]) -> Iterator[None]:
-    """SIGTERM calls `stop`, and ends the program once all such blocks have been left.
+def stopping_on_signals(stop: Callable[[], object]) -> Iterator[None]:
+    """The signals call `stop`. The main thread raises SystemExit once all such blocks have ended.
 
     This does nothing if the program has a handler, or while the main thread is in no such block.
     """
     state, is_main = _termination.get(), threading.current_thread() is threading.main_thread()
     state.blocks.append(block := _Block(stop, is_main, threading.Event()))
-    if is_main and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        state.handler = handle_here(signal.SIGTERM, state.request)
+    for number in _SIGNALS:
+        if is_main and signal.getsignal(number) == signal.SIG_DFL:
+            state.handlers[number] = handle_here(number, state.request)
     try:
         if state.is_requested:
             stop()
@@ -104,6 +116,5 @@ def delaying_sigterm(stop: Callable[[], object]) -> Iterator[None]:
     finally:
         state.blocks.remove(block)
         block.left.set()
-        is_last = is_main and not any(each.is_main for each in state.blocks)
-        if is_last and state.handler and signal.getsignal(signal.SIGTERM) is state.handler:
+        if is_main and not any(each.is_main for each in state.blocks):
             state.end()

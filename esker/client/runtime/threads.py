@@ -82,7 +82,7 @@ def mask_signals(*, blocked: bool) -> None:
     """Threads and subprocesses inherit the mask from the thread that starts them."""
     if hasattr(signal, "pthread_sigmask"):
         how = signal.SIG_BLOCK if blocked else signal.SIG_UNBLOCK
-        signal.pthread_sigmask(how, (signal.SIGINT, signal.SIGTERM))
+        signal.pthread_sigmask(how, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
 
 
 class Doorbell:

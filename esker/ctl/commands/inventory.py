@@ -12,7 +12,7 @@ from typing import get_args
 import click
 
 from esker.client import BlockingClient, Client
-from esker.client.recipes.queues.inspection import JobState
+from esker.client.recipes.queues.records import JobState
 from esker.ctl.inventory import rows
 from esker.ctl.inventory.search import Inventory, search
 from esker.ctl.options import (
@@ -117,7 +117,7 @@ def retry(args: Sequence[str], namespace: str, dead: bool) -> None:
 @_ALL_DEAD
 @click.option("-y", "--yes", is_flag=True, help="do not ask before removing all dead letters")
 def remove(args: Sequence[str], namespace: str, dead: bool, yes: bool) -> None:
-    """Delete dead letters or waiting jobs: queue remove <queue> <ID ...|--dead>."""
+    """Delete jobs, or stop running ones: queue remove <queue> <ID ...|--dead>."""
     name, ids = _targets(args, dead)
     jobs = _client(namespace, table=False).queue(name)
     if dead:
@@ -125,7 +125,7 @@ def remove(args: Sequence[str], namespace: str, dead: bool, yes: bool) -> None:
             confirm(f"Remove all {jobs.stats().dead} dead letters of {quoted(name)}?")
         _show_count("removed", jobs.remove_dead())
     else:
-        _each("removed", jobs.remove, ids, "not in the queue, or running")
+        _each("removed", jobs.remove, ids, "not in the queue")
 
 
 def _targets(args: Sequence[str], dead: bool) -> tuple[bytes, Sequence[str]]:

@@ -26,15 +26,16 @@ _CROWD_MIN = 10
 _READS_PER_TXN = 100
 
 _OF_QUEUE = re.compile(
-    rb"(.*?)(?:/dead)?/(?:ready:[0-9a-f]{18}[anr]:|(?:later|run|job):[0-9a-f]{16}:"
-    rb"|live:[0-9a-f]{16}\Z)",
+    rb"(.*?)(?:/dead)?/(?:(?:list:[a-z]+|ready):[0-9a-f]{18}[0-3anr]:"
+    rb"|(?:claimed|later|run|job):[0-9a-f]{16}:|live:[0-9a-f]{16}\Z)",
     re.DOTALL,
 )
 _IN_QUEUE = re.compile(
-    rb"(.*?)(?:/dead)?/(?:ready|later|run|settled|stop|live|idle|id|then|job|lock|attempts):",
+    rb"(.*?)(?:/dead)?/(?:payload|record|result|list|claimed|ended|live|idle|id|running|next"
+    rb"|ready|later|run|settled|stop|then|job|lock|attempts):",
     re.DOTALL,
 )
-"""The sections of a queue's layout. `_OF_QUEUE` has the keys that prove that it is one."""
+"""The sections of a queue, in all releases. `_OF_QUEUE` has the keys that prove that it is one."""
 _LIKE_CLAIM = re.compile(rb"(.*)/[0-9a-f]{1,16}", re.DOTALL)
 _LEASE_DIGITS_MIN = 12
 _INTERNAL = b".esker/"

@@ -9,7 +9,7 @@ from typing import get_args
 from msgspec.structs import asdict
 
 from esker.client import BlockingClient
-from esker.client.recipes.queues.inspection import JobInfo, JobState
+from esker.client.recipes.queues.records import JobInfo, JobState
 from esker.ctl.inventory import rows
 from esker.ctl.inventory.search import search
 from esker.protocol.console_messages import JobRequest

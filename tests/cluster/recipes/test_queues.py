@@ -1,17 +1,15 @@
 import asyncio
 import os
-import signal
-import subprocess
 import sys
 import time
 from contextlib import AsyncExitStack, suppress
-from contextvars import Context
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from esker import client
 from esker.client import op, rpcs
+from esker.client.transport.link import Link
 from tests.cluster.eskerctl import ok
 from tests.cluster.etcd_programs import on_each_server
 from tests.cluster.recipes.conftest import eventually
@@ -68,7 +66,7 @@ async def test_competing_consumers_do_each_job_once(kv, other):
 
 
 async def test_a_consumer_waits_for_a_job_and_for_a_release(kv, other, monkeypatch):
-    monkeypatch.setattr("esker.client.recipes.queues.line.HORIZON_SECONDS", 600)
+    monkeypatch.setattr("esker.client.recipes.queues.planner.HORIZON_SECONDS", 600)
 
     async def take():
         async with other.queue("q").take() as job:
@@ -146,7 +144,7 @@ async def test_interrupted_calls_take_effect_once(kv, other, lose, what):
     late = lose(b"payload", what, meanwhile=consume)
     await jobs.put("payload")
     await consume()
-    await jobs.put("second")
+    await jobs.put("", id="second")
     claim = lose(b"second", what)
     async with jobs.take() as job:
         finish = lose(b"result", what)
@@ -179,23 +177,21 @@ async def test_a_job_queues_its_successor_under_its_own_id(kv):
 
 
 @pytest.mark.usefixtures("own_member")
-async def test_a_quota_on_the_payloads_stops_only_the_producers(kv, member, server):
+async def test_a_quota_on_the_payloads_bounds_all_jobs_and_stops_only_producers(kv, member, server):
     if server.etcd:
         return  # It has no quotas for prefixes.
-    await asyncio.to_thread(ok, "quota", "set", "q/ready:", "10KB", at=member.endpoint)
+    await asyncio.to_thread(ok, "quota", "set", "q/payload:", "10KB", at=member.endpoint)
     jobs = kv.queue("q")
-    with pytest.raises(client.PrefixQuotaExceeded):
-        while True:
-            await jobs.put(bytes(1000))
-    assert len(await drain(jobs)) == 9
-    await asyncio.gather(*(jobs.put(bytes(1000), delay=0.01) for _ in range(12)))
-    for _ in range(12):
-        async with jobs.take(wait=30):
-            pass
-    await asyncio.to_thread(ok, "quota", "set", "q/dead/", "1KB", at=member.endpoint)
-    await jobs.put(bytes(2000), id="x")
-    await fail(jobs, max_attempts=1)
-    assert await states(jobs) == [("x", "delayed")]
+    for delay in [0, 0.01, 0] * 3:
+        await jobs.put(bytes(1000), delay=delay)
+    for attempts_left in (2, 1):
+        for _ in range(9):
+            with pytest.raises(client.PrefixQuotaExceeded):
+                await jobs.put(bytes(1000))
+            await fail(jobs, retry_after=0.2, max_attempts=attempts_left)
+    assert (await jobs.stats())[:4] == (0, 0, 0, 9)
+    assert (await jobs.retry_dead(), len(await drain(jobs))) == (9, 9)
+    assert await jobs.put(bytes(1000))
 
 
 def test_a_blocking_consumer(blocking, member):
@@ -297,31 +293,6 @@ async def test_the_loss_of_an_outer_lock_costs_no_attempt(kv):
         assert job.attempt == 1
 
 
-async def test_a_job_that_waits_to_run_alone_is_not_blamed(kv, other, member):
-    async def take_and_hang(jobs):
-        with pytest.raises(client.JobLost):
-            async with jobs.take(ttl=600):
-                started.set()
-                await forever()
-
-    jobs, started = kv.queue("q"), asyncio.Event()
-    await jobs.put(""), await kv.queue("poison").put("")
-    for name in ("q", "poison"):
-        hanging = asyncio.create_task(take_and_hang(other.queue(name)))
-        await started.wait()
-        started.clear()
-        if name == "poison":
-            waiting = asyncio.create_task(take_and_hang(other.queue("q")))
-            while [each.worker async for each in jobs.list("running")] in ([], [""]):  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
-        await asyncio.to_thread(member.expire_leases)
-        await hanging
-    await started.wait()
-    assert [each.attempts async for each in jobs.list()] == [1]
-    waiting.cancel()
-    await asyncio.wait([waiting])
-
-
 @pytest.mark.parametrize(("size", "concurrency"), [(20_000, 32), (300_000, 1)])
 async def test_jobs_whose_listings_are_long(kv, size, concurrency):
     async def handle(job):
@@ -418,8 +389,8 @@ async def test_work_logs_failures_and_returns_jobs_that_it_has_claimed_ahead(kv,
     assert (await other.queue("q").stats())[:4] == (99 - len(done), 1, 0, 0)
 
 
-async def test_the_jobs_of_a_dead_worker_then_run_alone(kv, other, member):
-    jobs, started, running, company = kv.queue("q"), asyncio.Barrier(4), set(), []
+async def test_the_jobs_of_a_dead_worker_run_one_at_a_time_beside_others(kv, other, member):
+    jobs, started, running, company, fresh = kv.queue("q"), asyncio.Barrier(4), set(), [], []
 
     async def hang():
         with pytest.raises(client.JobLost):
@@ -428,9 +399,12 @@ async def test_the_jobs_of_a_dead_worker_then_run_alone(kv, other, member):
                 await forever()
 
     async def handle(job):
+        if job.attempt == 1:
+            fresh.append(job)
+            return
         running.add(job)
-        await asyncio.sleep(0.05)
-        company.append((job.attempt, len(running)))
+        await eventually(lambda: len(fresh) == 3)
+        company.append(len(running))
         running.remove(job)
 
     await asyncio.gather(*(jobs.put("") for _ in range(3)))
@@ -441,29 +415,22 @@ async def test_the_jobs_of_a_dead_worker_then_run_alone(kv, other, member):
         await asyncio.to_thread(member.expire_leases)
     await asyncio.gather(*(jobs.put("") for _ in range(3)))
     worker = asyncio.create_task(jobs.work(handle, concurrency=4))
-    await eventually(lambda: len(company) == 6)
+    await eventually(lambda: len(company) == 3)
     worker.cancel()
     await asyncio.wait([worker])
-    assert company == [(2, 1)] * 3 + [(1, 3), (1, 2), (1, 1)]
+    assert company == [1, 1, 1]
 
 
-@pytest.mark.parametrize("is_nested", [False, True])
-async def test_a_job_that_runs_alone_can_wait_for_another(kv, member, monkeypatch, is_nested):
-    async def inner():
-        async with jobs.take() as job:
-            return job.value
-
-    seconds = 600 if is_nested else 0.2
-    monkeypatch.setattr("esker.client.recipes.queues.solitude.SECONDS", seconds)
+async def test_a_job_that_has_lost_its_worker_can_wait_for_another(kv, member, monkeypatch):
+    monkeypatch.setattr("esker.client.recipes.queues.planner.PROBATION_SECONDS", 0.2)
     jobs = kv.queue("q")
     await jobs.put("outer"), await jobs.put("inner")
     with pytest.raises(client.JobLost):
         async with jobs.take(ttl=600), jobs.take(ttl=600):
             await asyncio.to_thread(member.expire_leases)
             await forever()
-    async with asyncio.timeout(20), jobs.take() as job:
-        found = await (inner() if is_nested else asyncio.create_task(inner(), context=Context()))
-    assert {job.value, found} == {b"outer", b"inner"}
+    async with jobs.take() as outer, jobs.take() as inner:
+        assert (outer.value, inner.value) == (b"outer", b"inner")
 
 
 async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member):
@@ -486,49 +453,6 @@ async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member):
         assert (await kv.call(rpcs.STATUS)).raftIndex - before < 5 * 8
         await asyncio.gather(*(jobs.put("long") for _ in range(12)))
         await eventually(lambda: len(started) == 17)
-
-
-def test_blocking_work_drains_on_sigterm(blocking, member):
-    jobs = blocking.queue("q")
-    for value in ("0.5", "600"):
-        jobs.put(value)
-    code = f"""if True:
-        import esker, os, time
-        kv = esker.connect_blocking({member.endpoint!r})
-        def handle(job):
-            os.write(1, b"started\\n")
-            time.sleep(float(job.value))
-            kv.put("done", job.value)
-        kv.queue("q").work(handle, concurrency=2, drain=3, ttl=600)
-    """
-    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as worker:
-        assert worker.stdout.readline() and worker.stdout.readline()
-        worker.terminate()
-        assert worker.wait(60) == -signal.SIGTERM
-    left = [(job.value, job.state, job.attempts) for job in jobs.list()]
-    assert (blocking.get("done").value, left) == (b"0.5", [(b"600", "ready", 0)])
-
-
-def test_sigterm_drains_every_thread_and_ends_a_forked_child(blocking, member):
-    blocking.queue("q").put("")
-    code = f"""if True:
-        import esker, multiprocessing, os, signal, threading, time
-        kv = esker.connect_blocking({member.endpoint!r})
-        def handle(job):
-            while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-                time.sleep(0.01)
-            child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[100])
-            child.start()
-            child.terminate()
-            child.join()
-            os.kill(os.getpid(), signal.SIGTERM)
-            time.sleep(0.5)
-            job.on_done(esker.client.op.put("done", str(child.exitcode)))
-        threading.Thread(target=kv.queue("q").work, args=[handle]).start()
-        kv.queue("idle").work(handle)
-    """
-    assert subprocess.call([sys.executable, "-c", code], timeout=30) == -signal.SIGTERM
-    assert blocking.get("done").value == b"-15"
 
 
 async def test_producers_stop_while_the_backlog_can_be_worked_off(new_cluster, server):
@@ -558,3 +482,155 @@ async def test_a_lower_limit_gives_a_job_that_has_failed_one_more_attempt(kv):
     await fail(jobs), await fail(jobs)
     async with jobs.take(max_attempts=1, wait=0) as job:
         assert (job.attempt, job.is_last_attempt) == (3, True)
+
+
+async def test_a_burst_of_puts_is_refused_in_time(new_cluster, server):
+    member = (cluster := new_cluster(1))[0]
+    member.flags["quota-backend-bytes"] = str(8 << 20)
+    member.command = (server.etcd,) if server.etcd else member.command
+    await asyncio.to_thread(cluster.start)
+    async with client.connect(member.endpoint) as kv:
+        jobs = kv.queue("q")
+        puts = (jobs.put(bytes(50_000)) for _ in range(300))
+        results = await asyncio.gather(*puts, return_exceptions=True)
+        assert {type(each) for each in results} == {bool, client.QueueFull}
+        assert 75 > len(await drain(jobs)) == results.count(True) > 40
+
+
+async def test_jobs_that_have_fallen_due_run_by_priority(kv):
+    jobs = kv.queue("q")
+    for priority in range(-30, 30):
+        operations = (jobs.put_op("", priority=priority, delay=600) for _ in range(5))
+        await kv.txn(then=operations)
+    await kv.txn(then=[jobs.put_op("bulk", delay=0.05) for _ in range(40)])
+    await jobs.put("ready", priority=1)
+    await jobs.put("urgent", delay=0.1, priority=2)
+    await jobs.put("idle", delay=0.01, priority=-40)
+    await asyncio.sleep(0.1)
+    assert (await jobs.stats())[:2] == (43, 300)
+    assert await drain(jobs) == [b"urgent", b"ready", *[b"bulk"] * 40, b"idle"]
+
+
+async def test_a_payload_crosses_the_network_once_each_way(kv, monkeypatch):
+    async def counting(link, rpc, request, *arguments, **options):
+        response = await exchange(link, rpc, request, *arguments, **options)
+        crossings.extend(["sent"] * request.count(payload) + ["read"] * response.count(payload))
+        return response
+
+    jobs, payload, crossings, exchange = kv.queue("q"), b"the payload", [], Link.exchange
+    monkeypatch.setattr(Link, "exchange", counting)
+    await jobs.put(payload, id="x", delay=0.05)
+    await fail(jobs, max_attempts=2), await fail(jobs, max_attempts=2)
+    assert await jobs.remove_dead() == 1
+    assert crossings == ["sent", "read", "read"]
+
+
+@pytest.mark.parametrize("job_id", ["x#1", None])
+async def test_a_job_is_found_by_its_id_in_every_state(kv, job_id):
+    async def state():
+        info = await jobs.get(job_id)
+        return info.state, info.attempts, len(info.history)
+
+    jobs = kv.queue("q")
+    await jobs.put("payload", id=job_id, keep=600)
+    (job_id,) = [job.id async for job in jobs.list()]
+    assert (await state(), await jobs.get("x")) == (("ready", 0, 0), None)
+    await fail(jobs, retry_after=600)
+    assert await state() == ("delayed", 1, 1)
+    assert await jobs.retry(job_id)
+    await fail(jobs, max_attempts=2)
+    assert await state() == ("dead", 2, 2)
+    assert await jobs.retry(job_id)
+    async with jobs.take() as job:
+        assert await jobs.get(job_id) == job.info
+        assert await state() == ("running", 0, 3)
+        job.set_result("result")
+    info = await jobs.get(job_id)
+    assert (info.state, info.value, info.result) == ("done", b"payload", b"result")
+    assert [each.error_type for each in info.history] == ["builtins.KeyError"] * 2 + [""]
+
+
+async def test_a_result_is_written_as_its_job_ends_and_expires(kv):
+    jobs = kv.queue("q")
+    await jobs.put("", id="x")
+    async with jobs.take() as job:
+        with pytest.raises(ValueError):
+            job.set_result("nobody could read this")
+        job.set_result("result", keep=1)
+        job.on_done(op.put("done", ""))
+        assert (await job.end()).state == "done"
+        assert (await kv.get("q/result:x")).mod_revision == (await kv.get("done")).mod_revision
+    await until_no_keys(kv)
+    assert await jobs.get("x") is None
+
+
+@pytest.mark.parametrize("notices", ["its watch", "a write", "its end"])
+async def test_a_running_job_is_removed_and_its_neighbor_goes_on(kv, other, monkeypatch, notices):
+    if notices != "its watch":
+        monkeypatch.setattr("esker.client.recipes.queues.consumer._UNWATCHED_SECONDS", 600)
+    jobs = kv.queue("q")
+    await jobs.put("", id="neighbor"), await jobs.put("", id="x", keep=600)
+    async with jobs.take():
+        with pytest.raises(client.JobLost):
+            async with jobs.take(retry_after=0) as job:
+                job.on_done(op.put("done", ""))
+                assert await other.queue("q").remove("x")
+                if notices != "its end":
+                    await (forever() if notices == "its watch" else kv.put("done", ""))
+    assert (await jobs.count(), await kv.get("done")) == (0, None)
+    assert (await jobs.get("x")).state == "removed"
+
+
+async def test_the_job_of_a_dead_worker_is_removed_at_once(kv, member):
+    jobs = kv.queue("q")
+    await jobs.put("", id="x")
+    with pytest.raises(client.JobLost):
+        async with jobs.take(ttl=600):
+            await asyncio.to_thread(member.expire_leases)
+            await forever()
+    assert await jobs.remove("x")
+    await until_no_keys(kv)
+
+
+@pytest.mark.usefixtures("own_member")
+async def test_calls_on_many_jobs_survive_a_compaction(kv, monkeypatch):
+    async def compacting(link, rpc, *arguments, **options):
+        response = await exchange(link, rpc, *arguments, **options)
+        if rpc is rpcs.RANGE and not is_compacting:
+            is_compacting.append(True)
+            await kv.compact((await kv.put("other", "")).revision)
+            is_compacting.clear()
+        return response
+
+    async def bury_all():
+        await asyncio.gather(*(fail(jobs, max_attempts=1) for _ in range(70)))
+
+    jobs, is_compacting, exchange = kv.queue("q"), [], Link.exchange
+    await asyncio.gather(*(jobs.put("") for _ in range(70)))
+    monkeypatch.setattr(Link, "exchange", compacting)
+    assert len(await states(jobs)) == 70
+    await bury_all()
+    assert await jobs.retry_dead() == 70
+    await bury_all()
+    assert await jobs.remove_dead(older_than=600) == 0
+    assert await jobs.remove_dead(older_than=0.001) == 70
+    await until_no_keys(kv)
+
+
+def test_an_exception_that_is_false_is_a_failure(blocking):
+    class Invalid(Exception):
+        def __len__(self):
+            return 0
+
+    def handle(job):
+        if job.attempt < 3:
+            raise Invalid
+        errors.extend(each.error_type for each in job.info.history[:2])
+        blocking.close()
+
+    jobs, errors = blocking.queue("q"), []
+    jobs.put("")
+    with pytest.raises(Invalid), jobs.take(retry_after=0):
+        raise Invalid
+    jobs.work(handle, retry_after=0)
+    assert [name.rpartition(".")[2] for name in errors] == ["Invalid"] * 2

@@ -18,7 +18,14 @@ OPTIONS = json.loads(os.environ["OPTIONS"])
 TASKS = {
     "default": {
         "BACKEND": "esker.django.TaskBackend",
-        "QUEUES": ["default", "mail"],
+        "QUEUES": [] if "ANY_QUEUE" in os.environ else ["default", "mail"],
         "OPTIONS": OPTIONS if "ENDPOINTS" in OPTIONS else {"DIRECTORY": HOME / "kv", **OPTIONS},
     }
 }
+if "LOG_TO_DATABASE" in os.environ:
+    LOGGING = {
+        "version": 1,
+        "disable_existing_loggers": False,
+        "handlers": {"database": {"class": "handlers.DatabaseHandler"}},
+        "root": {"handlers": ["database"]},
+    }

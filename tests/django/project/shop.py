@@ -1,14 +1,16 @@
 """The project's tasks, and what the tests' scripts import."""
 
-import multiprocessing
+import asyncio
 import os
 import signal
 import sys
 import time
+from datetime import timedelta
 
 from django.conf import settings
 from django.db import connection
 from django.db.backends.signals import connection_created
+from django.utils import timezone, translation
 
 from esker.django.framework import signals
 
@@ -61,12 +63,29 @@ def crash():
 
 
 @task
-def end_a_child():
-    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[100])
-    child.start()
-    child.terminate()
-    child.join()
-    return child.exitcode
+async def hang():
+    try:
+        await asyncio.sleep(600)
+    finally:
+        note("cleaned up")
+
+
+@task(time_limit=600)
+def be_patient():
+    time.sleep(600)
+
+
+@task
+def next_year():
+    return echo.using(run_after=timezone.now() + timedelta(days=365)).enqueue("late").id
+
+
+@task
+def localize():
+    found = os.getpid(), translation.get_language(), timezone.get_current_timezone_name()
+    translation.activate("de")
+    timezone.activate("Asia/Tokyo")
+    return found
 
 
 @task

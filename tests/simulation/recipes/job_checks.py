@@ -6,7 +6,6 @@ The notes are
     ["retry" or "remove", CALL, ID, START, END]    END is infinite until the call has returned
     ["delivery", *Delivery]
     ["shift", NAME, SLOTS, START, END]             a worker that has wanted jobs
-    ["close", CLIENT, TIME]
     ["calm", TIME]                                 from then on, no fault has any effect
 """
 
@@ -14,14 +13,11 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import combinations, pairwise
 from math import inf
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
-from esker.client.recipes.queues.queue import CRASHES_MAX
-from esker.client.recipes.queues.runs import WORKER_LOST
+from esker.client.recipes.queues.outcomes import CRASHES_MAX, WORKER_LOST
 from tests.simulation.recipes.evidence import RECORD_SECONDS, Evidence
 from tests.simulation.recipes.job_timeline import Stay, Timeline
 
@@ -29,7 +25,7 @@ ATTEMPTS = 3
 PROMPT_SECONDS = 0.6
 """Without faults, a job is taken or given back within this time. Every poll takes longer."""
 _ROUNDING = 1e-5
-_WAITING = ("ready", "later")
+_WAITING = ("ready", "later", "lost")
 
 
 class Put(NamedTuple):
@@ -37,6 +33,7 @@ class Put(NamedTuple):
 
     id: str | None
     delay: float
+    keep: float | None
     start: float
     outcome: str
     end: float
@@ -75,10 +72,12 @@ class Judge:
         return seen_before(start), seen_before(end + 2 * RECORD_SECONDS)
 
     def was_asked(self, kind: str, stay: Stay) -> bool:
-        """Whether a call of `retry` or `remove` explains the end of a stay."""
+        """Whether a call of `retry` or `remove` explains the end of a stay, or its request."""
         calls = {call: facts for call, *facts in self.evidence.noted(kind)}
         periods = (self.revisions_during(*at) for id, *at in calls.values() if id == stay.spot.id)
-        is_asked = any(before < stay.end <= after for before, after in periods)
+        is_asked = any(
+            before < min(stay.end, stay.removed_at) <= after for before, after in periods
+        )
         self.counts[f"jobs: {kind}"] += is_asked
         return is_asked
 
@@ -87,7 +86,7 @@ class Judge:
         yield from self.timeline.doubles
         added = Counter(each.spot.token for each in self.timeline.stays if not each.previous)
         allowed = {"added": (1,), "unknown": (0, 1), "refused": (0,), "rejected": (0,)}
-        waiting = self.timeline.stays_in(*_WAITING, "then")
+        waiting = self.timeline.stays_in(*_WAITING, "next")
         for token, put in self.puts.items():
             self.counts[f"jobs: puts {put.outcome}"] += 1
             if added[token] not in allowed[put.outcome]:
@@ -102,13 +101,13 @@ class Judge:
     def check_ids(self) -> Iterator[str]:
         """An ID has one job that waits or runs. One more may follow it, if put while it runs."""
         by_id: defaultdict[tuple[str, bool], list[Stay]] = defaultdict(list)
-        for stay in self.timeline.stays_in(*_WAITING, "run", "then"):
-            by_id[stay.spot.id, stay.spot.state == "then"].append(stay)
+        for stay in self.timeline.stays_in(*_WAITING, "run", "next"):
+            by_id[stay.spot.id, stay.spot.state == "next"].append(stay)
         for stays in by_id.values():
             for one, other in pairwise(stays):
                 if other.start < one.end:
                     yield f"{other.spot.token} is beside {one.spot.token} at {other.start}"
-        for stay in self.timeline.stays_in("then"):
+        for stay in self.timeline.stays_in("next"):
             self.counts["jobs: successors"] += 1
             if not any(
                 each.spot.state == "run" and each.start < stay.start < each.end
@@ -117,34 +116,39 @@ class Judge:
                 yield f"{stay.spot.token} follows no running job at {stay.start}"
 
     def check_ends(self) -> Iterator[str]:
-        """A job vanishes only if it is removed, or together with its `on_done`."""
+        """A job vanishes only if it is removed, or together with its `on_done` and its result."""
         done = {
             (words[0], revision): words[2:]
             for revision, key, words in self.timeline.writes
             if key != "worked"
         }
         added = {(each.spot.token, each.start) for each in self.timeline.stays if not each.previous}
-        passed_on = {(each.spot.id, each.end) for each in self.timeline.stays_in("then")}
+        passed_on = {(each.spot.id, each.end) for each in self.timeline.stays_in("next")}
         for stay in self.timeline.stays:
             spot = stay.spot
             if stay.next or (spot.state == "dead" and stay.end not in self.evidence.events):
                 continue
             followers = done.pop((spot.token, stay.end), None)
-            if followers is None and (spot.state == "run" or not self.was_asked("remove", stay)):
+            is_removable = spot.state != "run" or stay.removed_at < stay.end
+            if followers is None and not (is_removable and self.was_asked("remove", stay)):
                 yield f"{spot.token} was lost from {spot.state} at {stay.end}"
+            if stay.has_result != bool(spot.token in self.puts and self.puts[spot.token].keep):
+                yield f"{spot.token} was not kept as its put has said, at {stay.end}"
             self.counts["jobs: done"] += followers is not None
             for follower in followers or ():
                 if (follower, stay.end) not in added and (spot.id, stay.end) not in passed_on:
                     yield f"{follower} was lost, which {spot.token} put as it ended at {stay.end}"
         yield from (f"{token} was done at {revision}, but did not end" for token, revision in done)
-        if left := [key for key in self.evidence.final("jobs/") if "/dead/ready:" not in key]:
+        keys = [key for key in self.evidence.final("jobs/") if not key.startswith("jobs/result:")]
+        letters = {key.rpartition(":")[2] for key in keys if key.startswith("jobs/dead/list:")}
+        if left := [key for key in keys if key.rpartition(":")[2] not in letters]:
             yield f"the drained queue has left {left}"
 
     def check_claims(self) -> Iterator[str]:
         """A claim leads to one delivery at most, which can write only while the claim lasts."""
         for revision, key, (token, claim, *_) in self.timeline.writes:
             stay = self.runs.get((token, int(claim)))
-            if stay is None or revision > stay.end:
+            if stay is None or revision > min(stay.end, stay.removed_at):
                 yield f"{token} wrote {key} at {revision}, without its claim of {claim}"
         for each in self.deliveries:
             stay = self.runs.get((each.token, each.claim))
@@ -172,47 +176,41 @@ class Judge:
             if move == ("dead", "ready"):
                 is_legal = self.was_asked("retry", stay) and not after.record.attempts
             elif move == ("later", "ready"):
-                delivery = self.next_delivery(stay)
-                is_early = stay.end <= self.evidence.seen_before(spot.due) or (
-                    delivery is not None and delivery.start < spot.due - _ROUNDING
-                )
-                is_legal = spot.record == after.record
-                if is_early and not self.was_asked("retry", stay):
-                    yield f"{spot.token} was ready at {stay.end}, before it was due"
+                is_legal = self.was_asked("retry", stay) and spot.record == after.record
             else:
                 is_same = (spot.record, spot.due) == (after.record, after.due)
-                is_legal = is_same and move in (("ready", "run"), ("then", "later"))
+                is_legal = is_same and after.state in (
+                    _WAITING if spot.state == "next" else ["run"]
+                )
+                delivery = self.delivered.get((spot.token, stay.end))
+                if delivery and delivery.start < spot.due - _ROUNDING:
+                    yield f"{spot.token} was claimed at {stay.end}, before it was due"
             if not is_legal:
                 yield f"{spot} became {after} at {stay.end}"
-
-    def next_delivery(self, stay: Stay) -> Delivery | None:
-        later = (
-            each
-            for each in self.deliveries
-            if each.token == stay.spot.token and each.claim > stay.end
-        )
-        return next(later, None)
 
     def check_attempts(self) -> Iterator[str]:
         """An exception or a dead worker costs one attempt, and nothing else costs any."""
         for key, stay in self.runs.items():
-            if stay.next and (problem := self.judge_attempt(stay, self.delivered.get(key))):
+            if stay.next and stay.removed_at < stay.end:
+                yield f"{key[0]} was removed, but became {stay.next} at {stay.end}"
+            elif stay.next and (problem := self.judge_attempt(stay, self.delivered.get(key))):
                 yield f"{key[0]} {problem}: {stay.spot} became {stay.next} at {stay.end}"
 
     def judge_attempt(self, stay: Stay, delivery: Delivery | None) -> str:
         after, old = stay.next, stay.spot.record
         assert after is not None
         new, attempts = after.record, old.attempts + 1
-        is_given_back = (after.state, after.due, new) == ("later", 0, old)
-        # A client that is closed may still give a job back just after its lease has ended.
-        if stay.is_orphan and not (is_given_back and self.was_closed(delivery)):
+        is_given_back = after == stay.previous
+        if stay.is_orphan and not stay.is_draining:
             self.counts["jobs: lost their worker"] += 1
             if stay.start > self.evidence.seen_before(self.calm):
                 return "lost its worker without a fault"
-            expected = replace(old, attempts=attempts, crashes=old.crashes + 1, error=WORKER_LOST)
-            is_right = (after.state, after.due, new) == ("later", 0, expected)
-            is_right |= is_given_back and bool(old.crashes) and delivery is None
+            expected = "lost", attempts, old.crashes + 1, WORKER_LOST
+            is_right = (after.state, new.attempts, new.crashes, new.error) == expected
             return "" if is_right else "was not charged one attempt for its dead worker"
+        if stay.is_orphan:
+            self.counts["jobs: lost their worker in a shutdown"] += 1
+            return "" if is_given_back else "was charged an attempt for a shutdown"
         if is_given_back:
             self.counts[f"jobs: given back {'in a shutdown' if delivery else 'unstarted'}"] += 1
             is_timed = delivery and delivery.end > self.calm
@@ -229,16 +227,10 @@ class Judge:
         if attempts >= ATTEMPTS:
             is_right = (after.state, new.attempts_made) == ("dead", attempts)
             return "" if is_right else "is no dead letter after its last attempt"
-        if (after.state, new.attempts, new.crashes) != ("later", attempts, 0):
+        state = "ready" if delivery.retry_after == 0 else "later"
+        if (after.state, new.attempts, new.crashes) != (state, attempts, 0):
             return "was not charged one attempt for its failure"
         return self.judge_backoff(stay, delivery)
-
-    def was_closed(self, delivery: Delivery | None) -> bool:
-        """Whether `close` has interrupted it. Without a delivery, the client is not known."""
-        return delivery is None or any(
-            client == delivery.client and time <= delivery.end
-            for client, time in self.evidence.noted("close")
-        )
 
     def judge_backoff(self, stay: Stay, delivery: Delivery) -> str:
         """The delay starts between the exception and the revision that stores it."""
@@ -253,27 +245,24 @@ class Judge:
         is_late = stay.end <= self.evidence.seen_before(stay.next.due - most - _ROUNDING)
         return "is due too late" if is_late else ""
 
-    def check_solitude(self) -> Iterator[str]:
-        """After its worker has died, a job runs with no other job of its client."""
-        for one in self.deliveries:
-            if one.last_error == WORKER_LOST:
-                self.counts["jobs: ran alone"] += 1
-                for other in self.deliveries:
-                    is_beside = other.start < one.end and one.start < other.end
-                    if is_beside and other.client == one.client and other is not one:
-                        yield f"{one.token} had lost a worker, and ran beside {other.token}"
+    def check_suspects(self) -> Iterator[str]:
+        """A client runs the jobs that have lost a worker one at a time."""
+        suspects = [each for each in self.deliveries if each.last_error == WORKER_LOST]
+        self.counts["jobs: suspects"] += len(suspects)
+        for one, other in combinations(suspects, 2):
+            if one.client == other.client and other.start < one.end and one.start < other.end:
+                yield f"{one.token} had lost a worker, and ran beside {other.token}"
 
     def check_idleness(self) -> Iterator[str]:
-        """Without faults, no worker idles beside a job, unless it may be leaving one alone."""
-        waiting = self.timeline.stays_in(*_WAITING)
-        suspects = [each for each in self.runs.values() if each.spot.record.crashes]
+        """Without faults, no worker idles beside a job, unless that is a suspect."""
+        waiting = self.timeline.stays_in("ready", "later")
         for shift, slots, first, last in self.evidence.noted("shift"):
             own = [each for each in self.deliveries if each.shift == shift]
             start = max(first, self.calm)
             while (end := start + PROMPT_SECONDS) < last:
                 before, after = self.revisions_during(start, end)
                 is_idle = sum(each.start < end and each.end > start for each in own) < slots
-                if is_idle and not any(s.start <= after and s.end > before for s in suspects):
+                if is_idle:
                     self.counts["jobs: idle workers seen"] += 1
                     for stay in waiting:
                         if stay.start <= before and stay.end > after and stay.spot.due < start:
@@ -290,7 +279,7 @@ def check_queue(evidence: Evidence) -> Iterator[str]:
         judge.check_claims,
         judge.check_waiting,
         judge.check_attempts,
-        judge.check_solitude,
+        judge.check_suspects,
         judge.check_idleness,
     ):
         yield from check()

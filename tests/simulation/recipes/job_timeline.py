@@ -10,28 +10,29 @@ from typing import NamedTuple
 
 import msgspec
 
-from esker.client.recipes.queues.layout import Record, Stored
+from esker.client.recipes.queues.layout import REMOVED, Entry, Layout
+from esker.client.recipes.queues.records import Payload, Record, unpack
+from esker.client.recipes.queues.transactions import Claiming, decode_entry
 from tests.simulation.recipes.evidence import START, Evidence, Rows
+
+_LAYOUT = Layout(b"jobs")
 
 
 class Spot(NamedTuple):
     """Where a job is.
 
-    - `state`: "ready", "later", "run", "then" or "dead", after the prefix of its key.
+    - `state`: its list, "ready", "later" or "lost", or else "run", "next" or "dead".
     - `due`: on the simulated clock, or 0 if it has no delay.
     - `owner`, `claim`: the consumer that runs it, and the revision of its claim.
     """
 
     state: str
     id: str
+    token: str
     record: Record
     due: float = 0
     owner: str = ""
     claim: int = 0
-
-    @property
-    def token(self) -> str:
-        return self.record.value.decode()
 
 
 @dataclass
@@ -39,7 +40,9 @@ class Stay:
     """A job was at `spot` from the revision `start` until the revision `end`.
 
     - `previous`, `next`: where it came from and went to, if anywhere.
-    - `is_orphan`: when it left, its owner was gone.
+    - `is_orphan`, `is_draining`: when it left, its owner was gone, or had announced a shutdown.
+    - `removed_at`: the revision that asked for its removal while it was running.
+    - `has_result`: one was written as it left.
     """
 
     spot: Spot
@@ -48,6 +51,9 @@ class Stay:
     end: int = maxsize
     next: Spot | None = None
     is_orphan: bool = False
+    is_draining: bool = False
+    removed_at: int = maxsize
+    has_result: bool = False
 
 
 @dataclass
@@ -64,7 +70,9 @@ class Timeline:
         current: dict[str, Stay] = {}
         for revision, rows, changes in evidence.replay("jobs/"):
             spots: dict[str, Spot] = {}
-            for spot in _spots({key: row for key, row in (rows | changes).items() if row}):
+            for spot, is_removed in _spots({k: row for k, row in (rows | changes).items() if row}):
+                if is_removed and (stay := current.get(spot.token)):
+                    stay.removed_at = min(stay.removed_at, revision)
                 if spots.setdefault(spot.token, spot) is not spot:
                     timeline.doubles.append(f"{spot.token} is in two places at {revision}")
             left = {}
@@ -72,6 +80,8 @@ class Timeline:
                 if spots.get(token) != stay.spot:
                     stay.end, stay.next = revision, spots.get(token)
                     stay.is_orphan = f"jobs/live:{stay.spot.owner}" not in rows
+                    stay.is_draining = f"jobs/claimed:{stay.spot.owner}:draining:0" in rows
+                    stay.has_result = bool(changes.get(f"jobs/result:{stay.spot.id}"))
                     left[token] = current.pop(token).spot
             for token, spot in spots.items():
                 if token not in current:
@@ -86,29 +96,37 @@ class Timeline:
         return [each for each in self.stays if each.spot.state in states]
 
 
-def _spots(rows: Rows) -> Iterator[Spot]:
+def _spots(rows: Rows) -> Iterator[tuple[Spot, bool]]:
+    """Also say of each whether its removal was asked for."""
     for key, row in rows.items():
-        spots = _spots_in(key, row.value, row.create)
-        if key.startswith("jobs/run:") and (settled := rows.get(key.replace("run:", "settled:"))):
-            ended = msgspec.msgpack.decode(settled.value)
-            spots = [spot for position, spot in enumerate(spots) if position not in ended]
-        yield from spots
+        owner = key.split(":")[1] if key.startswith("jobs/claimed:") else ""
+        for position, (state, entry) in enumerate(_entries_in(key, row.value)):
+            mark = rows.get(f"{key.replace('claimed:', 'ended:')}:{position}") if owner else None
+            if mark is None or mark.value == REMOVED:
+                name = entry.name.decode()
+                payload, record = rows[f"jobs/payload:{name}"], rows.get(f"jobs/record:{name}")
+                token, past = _decode(payload.value, record.value if record else None)
+                due = entry.time / 1e9 - START if entry.list == b"later:" else 0
+                claim = row.create if owner else 0
+                yield Spot(state, entry.id.decode(), token, past, due, owner, claim), bool(mark)
 
 
 @lru_cache(maxsize=1000)
-def _spots_in(key: str, value: bytes, created: int) -> list[Spot]:
-    def spot(state: str, job: Stored, due: int = 0, owner: str = "", claim: int = 0) -> Spot:
-        return Spot(state, job.id.decode(), job.record, due and due / 1e9 - START, owner, claim)
-
-    kind, _, rest = key.removeprefix("jobs/").partition(":")
-    first, _, others = rest.partition(":")
-    if kind in ("ready", "dead/ready"):
-        return [spot(kind.partition("/")[0], Stored(rest.encode(), value))]
-    if kind == "later":
-        return [spot(kind, Stored(others.encode(), value), int(first, 16))]
-    if kind == "then":
-        return [spot(kind, *msgspec.msgpack.decode(value, type=tuple[Stored, int]))]
-    if kind == "run":
-        jobs = msgspec.msgpack.decode(value, type=list[Stored])
-        return [spot(kind, job, 0, first, created) for job in jobs]
+def _entries_in(key: str, value: bytes) -> list[tuple[str, Entry]]:
+    kind = key.removeprefix("jobs/").partition(":")[0]
+    if kind == "list":
+        entry = _LAYOUT.entry_at(key.encode())
+        return [(entry.list.decode().removesuffix(":"), entry)]
+    if kind == "dead/list":
+        return [("dead", _LAYOUT.dead.entry_at(key.encode()))]
+    if kind == "next":
+        return [("next", decode_entry(value))]
+    if kind == "claimed" and value:
+        return [("run", entry) for entry in msgspec.msgpack.decode(value, type=Claiming).entries]
     return []
+
+
+@lru_cache(maxsize=1000)
+def _decode(payload: bytes, record: bytes | None) -> tuple[str, Record]:
+    past = msgspec.structs.replace(unpack(record, Record), location=b"") if record else Record()
+    return msgspec.msgpack.decode(payload, type=Payload).value.decode(), past

@@ -76,12 +76,13 @@ class Jobs:
         token = next(self.tokens) + "q" * is_quick
         job_id = self.chance.choice([token, None, *(() if is_quick else SHARED_IDS)])
         delay = self.chance.uniform(0, 1.5) if self.chance.random() < 0.15 else 0
-        note = partial(self.note, "put", token, job_id, delay, seams.clock.monotonic())
+        keep = self.chance.choice([None, None, 600])
+        note = partial(self.note, "put", token, job_id, delay, keep, seams.clock.monotonic())
         note("unknown", inf)
         try:
             async with asyncio.timeout(self.chance.choice([0.005, *[None] * 9])):
                 is_added = await kv.queue("jobs").put(
-                    token, id=job_id, delay=delay, priority=self.priority()
+                    token, id=job_id, delay=delay, priority=self.priority(), keep=keep
                 )
             note("added" if is_added else "refused", seams.clock.monotonic())
         except (OutcomeUnknown, TimeoutError):
@@ -131,7 +132,6 @@ class Jobs:
             note(seams.clock.monotonic())
             try:
                 if is_last:
-                    self.note("close", client, seams.clock.monotonic())
                     await kv.close()
             finally:
                 task.cancel()

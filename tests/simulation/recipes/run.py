@@ -21,7 +21,7 @@ from unittest.mock import patch
 import esker
 from esker.client import Error, messages, op, rpcs
 from esker.client.keys import watch
-from esker.client.recipes.queues import layout, queue
+from esker.client.recipes.queues import layout, outcomes, worker
 from esker.client.runtime import seams
 from esker.mvcc.revision import first_row_key
 from tests.chaos.history import Event
@@ -60,8 +60,8 @@ def simulated_clients(proxy: Proxy) -> Iterator[None]:
             (seams, "random", proxy.cluster.random),
             (layout, "_last", SimpleNamespace()),
             (seams, "process_name", lambda: "host:1"),
-            (queue, "traceback", SimpleNamespace(format_exception=format_exception_only)),
-            (queue, "delaying_sigterm", nullcontext),
+            (outcomes, "traceback", SimpleNamespace(format_exception=format_exception_only)),
+            (worker, "stopping_on_signals", nullcontext),
         ):
             stack.enter_context(patch.object(owner, name, value))
         yield

@@ -142,12 +142,12 @@ def test_producers_are_refused_before_workers_and_locks(size: int, failures: int
     with_client(scenario, f"--quota-backend-bytes={QUOTA}")
 
 
-def test_work_outlasts_a_lost_lease_while_a_job_waits_to_run_alone() -> None:
+def test_work_outlasts_a_lost_lease_twice() -> None:
     async def scenario(_cluster: SimCluster, kv: Client) -> None:
         jobs, done = kv.queue("q"), []
 
         async def handle(job: Job) -> None:
-            if job.attempt == 1:
+            if job.attempt < 3:
                 await asyncio.sleep(60)
             done.append(job.id)
 
@@ -158,11 +158,9 @@ def test_work_outlasts_a_lost_lease_while_a_job_waits_to_run_alone() -> None:
 
         await jobs.put("", id="suspect")
         worker = asyncio.create_task(jobs.work(handle, concurrency=2))
-        await kv.queue("other").put("")
-        async with kv.queue("other").take():
-            await asyncio.sleep(1)
-            await revoke_lease()
-            await revoke_lease()
+        await asyncio.sleep(1)
+        await revoke_lease()
+        await revoke_lease()
         await asyncio.sleep(3)
         assert (done, worker.done()) == (["suspect"], False)
         await stop(worker)

@@ -1,432 +1,440 @@
-"""Claims and ends the jobs of one queue, for all the takers on one loop.
-
-One task sends one transaction at a time. Each ends the jobs that have finished, claims as many as
-there are takers, and lists the next ones. While takers keep coming right back for more, it also
-claims a job for each one that is finishing, so a job costs at most one round trip.
-"""
+"""Executes the steps of a `Planner`, one at a time, and reports their results to it."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import aclosing, suppress
 from contextvars import Context
 from itertools import count
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from esker.client import op
 from esker.client.errors import (
+    Compacted,
     Error,
     JobLost,
+    LeaseNotFound,
     LockLost,
-    NoSpace,
     OutcomeUnknown,
     Rejected,
     Unavailable,
 )
-from esker.client.keys import Claim, KeyClient
+from esker.client.keys import Claim, KeyClient, Part
 from esker.client.op import Operation, TxnResult
+from esker.client.recipes.expiry import Expiry
+from esker.client.recipes.queues import outcomes, recovery, transactions
 from esker.client.recipes.queues.backlog import Backlog
-from esker.client.recipes.queues.endings import Batch, Endings, Held
-from esker.client.recipes.queues.layout import Layout, keys_of
+from esker.client.recipes.queues.layout import REMOVED, Entry, Layout
 from esker.client.recipes.queues.line import Line
-from esker.client.recipes.queues.runs import Bury, Done, Outcome, Requeue, Run, start_key
-from esker.client.recipes.queues.solitude import Solitude
+from esker.client.recipes.queues.outcomes import Delete
+from esker.client.recipes.queues.planner import (
+    Deliver,
+    Exchange,
+    Join,
+    List,
+    Planner,
+    Probation,
+    Simply,
+    Sleep,
+    State,
+    Step,
+)
+from esker.client.recipes.queues.records import datetime_of
+from esker.client.recipes.queues.transactions import Claiming, Held, Run, nested, pages_in
 from esker.client.runtime import seams
 from esker.client.runtime.backoff import PAUSE_SECONDS_MAX
+from esker.protocol.kv import KeyValue
 
-_RETURN_SECONDS = 0.02
-"""A taker that comes back within this time is in a loop. A job that was claimed for it waits as
-long, and so does a consumer's place in the line.
-"""
-_STREAK_MIN = 4
-"""Jobs are claimed in advance only after this many takers have come back."""
-_LINGER_SECONDS = 0.5
-"""How long a consumer without takers or jobs keeps its lease."""
-_BURIAL_RETRY_SECONDS = 600.0
 RELEASE_SECONDS = 5.0
-"""How long a shutdown waits for its jobs to be given back."""
+"""How long each stage of a shutdown waits for the cluster."""
+_FLAT_READS_MAX = 8
+_UNWATCHED_SECONDS = 0.1
+"""A consumer that ends sooner needs no watch for removals."""
 
 
-class _Taker(NamedTuple):
-    """`result` gets None if there is no job by the `deadline`. With `is_nested`, it is in a job."""
+class Handler(Protocol):
+    """An `Attempt`. `fences` are the outer claims under which its job is done."""
 
-    result: asyncio.Future[Held | None]
     deadline: float
-    is_nested: bool
+    fences: Sequence[Claim]
+
+    def begin(self, held: Held, claim: Part) -> bool:
+        """Take a job. Return False if the handler no longer waits for one."""
+
+    def refuse(self, error: Error | None) -> None:
+        """It gets no job."""
+
+    def interrupt(self, reason: str) -> None:
+        """Stop working on the job."""
+
+    def detach_from(self, task: asyncio.Task[object] | None) -> None:
+        """If the block runs in this task, give its job back now, without canceling the task."""
+
+    def reconsider(self, error: Error | None) -> None:
+        """Give the job a new outcome, because it was removed, or the last one was rejected."""
+
+    def finish(self, *, is_stored: bool) -> None:
+        """The consumer no longer has the job."""
+
+
+class Role(NamedTuple):
+    """Handlers can share a consumer if they agree on this. A `worker` has a consumer of its own."""
+
+    ttl: int
+    is_isolated: bool = False
+    worker: object = None
+
+
+class _Registration:
+    """What lasts as long as a consumer's lease.
+
+    - `kv`: the client, fenced by `claim`, and retrying for as long as that lasts.
+    - `known_at`: the revision up to which all removals of its jobs have been handled.
+    - `removals`: the `ended:` keys of those that have been seen since the last step.
+    - `may_have_keys`: a run or a mark may exist that the planner does not know of.
+    """
+
+    def __init__(self, kv: KeyClient, claim: Claim, owner: bytes, line: Line) -> None:
+        self.kv = kv.fenced_by(claim).with_options(**claim.patience)
+        self.claim, self.owner, self.line = claim, owner, line
+        self.worker, self.numbers = seams.process_name(), count()
+        self.known_at = claim.revision
+        self.removals: set[bytes] = set()
+        self.may_have_keys = False
 
 
 class Consumer:
-    """It starts with its first taker, and calls `on_end` once it has been without any for a while.
+    """It starts with its first handler, and calls `on_end` once it has been idle for a while.
 
-    - `_patient`: the client, fenced by the current claim, and retrying for as long as that lasts.
-    - `_stock`: the jobs that are claimed, but have no taker yet, until `_stock_until`.
-    - `_held`: all that are claimed, until they have ended.
-    - `_streak`: how many takers in a row have come right back.
-    - `_used_at`: when it last had a taker or a job.
+    `_is_leaving` is set while it gives up its lease, which must not be canceled.
     """
 
     def __init__(
         self,
         kv: KeyClient,
         layout: Layout,
-        ttl: int,
-        solitude: Solitude,
+        role: Role,
+        *,
+        expiry: Expiry,
+        probation: Probation,
         on_end: Callable[[], object],
     ) -> None:
-        self._kv, self._layout, self._ttl = kv.with_options(retry_timeout=None), layout, ttl
-        self._patient, self._solitude = self._kv, solitude
-        self._backlog = Backlog(self._kv, layout)
-        self._endings = Endings(layout)
-        self._takers: deque[_Taker] = deque()
-        self._stock: deque[Held] = deque()
-        self._held: dict[Held, None] = {}
-        self._runs: set[Run] = set()
-        self._numbers = count()
-        self._streak = 0
-        self._stock_until = self._ended_at = self._used_at = -inf
-        self._is_closing = False
-        self._wake = asyncio.Event()
-        solitude.observers[self._wake] = None
+        self._kv, self._layout, self._role = kv.with_options(retry_timeout=None), layout, role
+        self._expiry = expiry
+        self._planner: Planner[Handler] = Planner(
+            Backlog(layout, seams.random.randrange), probation
+        )
+        self._handlers: dict[Held, Handler] = {}
+        self._own: _Registration | None = None
+        self._is_leaving = False
+        self._loop = asyncio.get_running_loop()
+        self._alarm: asyncio.Future[None] | None = None
         self._task = asyncio.create_task(self._run(on_end), context=Context())
 
-    # -- for takers
+    # -- for handlers
 
-    async def next(self, wait: float | None, *, is_nested: bool) -> Held | None:
-        """Return a claimed job, or None if there is none after `wait` seconds."""
-        now = seams.clock.monotonic()
-        is_back = wait is None and now - self._ended_at < _RETURN_SECONDS
-        self._streak = self._streak + 1 if is_back else 0
-        if self._stock and not self._takers and self._solitude.admits(is_nested):
-            return self._solitude.deliver(self._stock.popleft())
-        result: asyncio.Future[Held | None] = asyncio.get_running_loop().create_future()
-        self._takers.append(_Taker(result, inf if wait is None else now + wait, is_nested))
-        self._wake.set()
-        try:
-            return await result
-        except asyncio.CancelledError:
-            has_result = result.done() and not result.cancelled() and not result.exception()
-            if has_result and (held := result.result()):
-                self.end(held, Requeue(held.record))
-            self._wake.set()
-            raise
+    @property
+    def is_draining(self) -> bool:
+        return self._planner.is_draining
 
-    async def start_alone(self, held: Held, *, is_nested: bool) -> None:
-        """Wait until a job that has lost a worker may start. Only then does another loss count."""
-        await self._solitude.start(held, is_nested=is_nested)
-        held.run.has_stops = True
-        marking = op.put(start_key(self._layout, held.run.name), b"")
-        try:
-            await self._patient.fenced_by(held.claim).txn(then=[marking], idempotent=True)
-        except JobLost as error:  # The consumer may hear of that only after the job has started.
-            held.interrupt(error)
-        except Error:
-            pass  # A full database must not keep its queues from draining.
+    def ask(self, handler: Handler) -> None:
+        """Call its `begin` or its `refuse`, now or later."""
+        if held := self._planner.ask(handler, seams.clock.monotonic()):
+            self._deliver(handler, held)
+        else:
+            self._wake()
 
-    def end(
-        self, held: Held, outcome: Outcome, fences: Sequence[Claim] = ()
-    ) -> asyncio.Future[Error | None]:
-        """Return a future with the error, if any. The job ends even if nobody waits for that."""
-        self._solitude.leave(held)
-        self._wake.set()
-        return self._endings.add(held, outcome, fences)
+    def withdraw(self, handler: Handler) -> None:
+        self._planner.withdraw(handler)
+        self._wake()
 
-    async def give_back_stock(self) -> None:
-        """Call this if the takers will not come back."""
-        if ending := self._return_stock():
-            await asyncio.wait(ending, timeout=RELEASE_SECONDS)
+    def end(self, held: Held) -> None:
+        """Store the job's outcome, and then call its handler's `finish`."""
+        self._planner.end(held)
+        self._wake()
 
-    def _return_stock(self) -> list[asyncio.Future[Error | None]]:
-        stock, self._stock, self._streak = self._stock, deque(), 0
-        return [self.end(held, Requeue(held.record)) for held in stock]
+    def drain(self) -> None:
+        """Refuse all handlers. If this process is killed from now on, that costs no attempt."""
+        self._planner.drain()
+        self._wake()
 
-    async def close(self, caller: asyncio.Task[object] | None) -> None:
-        """Interrupt the running jobs, and give them back without counting their attempts."""
-        self._is_closing, self._streak = True, 0
-        self._wake.set()
-        for held in self._held:
-            if held.task is caller:
-                held.scope = None  # Canceling its block would cancel the closing itself.
-        if not self._runs:  # A claim that is on its way has to arrive before it can be given back.
+    async def close(self, caller: asyncio.Task[object] | None = None) -> None:
+        """Interrupt the running jobs, give them back, and return once the lease has ended."""
+        self.drain()
+        for held in list(self._planner.jobs[State.RUNNING]):
+            self._handlers[held].detach_from(caller)  # Canceling it would cancel the closing.
+            self._handlers[held].interrupt("the client was closed")
+        if self._planner.has_jobs:
+            await asyncio.wait([self._task], timeout=RELEASE_SECONDS)
+        if not (self._is_leaving or self._task.cancelling()):
             self._task.cancel()
         await asyncio.wait([self._task], timeout=RELEASE_SECONDS)
-        self._task.cancel()
 
-    # -- its task
+    def _deliver(self, handler: Handler, held: Held) -> None:
+        assert self._own is not None
+        if handler.begin(
+            held, self._own.claim.part(held.run.key, held.run.revision, held.ended_key)
+        ):
+            self._handlers[held] = handler
+        else:
+            self._planner.end(held)
+
+    def _refuse_all(self, error: Error) -> None:
+        for handler in list(self._planner.handlers):
+            self._planner.withdraw(handler)
+            handler.refuse(error)
+
+    # -- following the plan
 
     async def _run(self, on_end: Callable[[], object]) -> None:
         try:
-            while not self._is_closing and self._has_takers:
-                try:
-                    await self._look_last()  # This also raises if the endpoints are wrong.
-                    if self._has_takers:
-                        await self._claim_and_serve()
-                except Error as error:
-                    self._fail_takers(error)
+            await self._follow_plan()
+        except Error as error:  # For example, the endpoints are wrong.
+            self._refuse_all(error)
         finally:
             on_end()
-            del self._solitude.observers[self._wake]
-            self._fail_takers(Error("the client is closed"))
+            self._refuse_all(Error("the client is closed"))
 
-    async def _claim_and_serve(self) -> None:
-        """Return once it is unused, or has lost its lease. Raises what the takers should get."""
-        owner = seams.random.randbytes(8).hex().encode()
-        key, holder = self._layout.live + owner, seams.process_name()
-        try:
-            async with self._kv.claim(key, holder, ttl=self._ttl, lost=JobLost) as claim:
-                await self._serve_and_stop(claim, owner)
-        except (JobLost, Unavailable, OutcomeUnknown):
-            await asyncio.sleep(PAUSE_SECONDS_MAX)
-
-    async def _serve_and_stop(self, claim: Claim, owner: bytes) -> None:
-        line, reason = Line(self._kv, self._layout, claim), "its consumer has failed"
-        self._patient = self._kv.fenced_by(claim).with_options(**claim.patience)
-        is_orderly = False
-        try:
-            await self._serve(claim, owner, line)
-            is_orderly, reason = True, "the client was closed"
-        except asyncio.CancelledError:
-            reason = "the event loop is ending"
+    async def _follow_plan(self) -> None:
+        while True:
             try:
-                claim.check()
-                is_orderly = True
-            except LockLost as error:
-                reason = str(error)
-            raise
+                if self._own is not None:
+                    self._own.line.report_to(self._planner)
+                    self._stop_removed_jobs(self._own)
+                step = self._planner.step(seams.clock.monotonic(), seams.clock.time_ns())
+                if step is Simply.STOP:
+                    return
+                await self._execute(step)
+            except Rejected as error:
+                if self._own is None:
+                    raise
+                self._refuse_all(error)  # The running jobs keep their claims.
+                await self._sleep(seams.clock.monotonic() + PAUSE_SECONDS_MAX)
+
+    async def _execute(self, step: Step[Handler]) -> None:
+        planner, own, clock = self._planner, self._own, seams.clock
+        if isinstance(step, Sleep):
+            await self._sleep(step.until)
+        elif isinstance(step, Deliver):
+            if step.job is None:
+                step.handler.refuse(None)
+            else:
+                self._deliver(step.handler, step.job)
+        elif isinstance(step, List):
+            found = await self._kv.txn(then=nested(step.reads))
+            planner.listed(step.reads, found.revision, pages_in(found.responses), clock.monotonic())
+        elif step is Simply.RECOVER:
+            others, has_changed = await recovery.recover_all(self._kv, self._layout, self._expiry)
+            planner.recovered(others, clock.monotonic(), has_changed=has_changed)
+        elif own is None:
+            assert step is Simply.REGISTER, step
+            await self._register()
+        elif isinstance(step, Exchange):
+            await self._exchange(own, step)
+        elif isinstance(step, Join):
+            operations = [*own.line.joining(), *nested(step.reads)]
+            found = await own.kv.txn(then=operations, idempotent=True)
+            ahead, *pages = pages_in(found.responses)
+            own.line.watch(found.revision, ahead)
+            planner.listed(step.reads, found.revision, pages, clock.monotonic())
+            planner.joined(ahead.count)
+        else:
+            assert step is Simply.LEAVE, step
+            await own.line.leave()
+
+    async def _sleep(self, until: float) -> None:
+        self._alarm, timer = self._loop.create_future(), None
+        if until < inf:
+            timer = self._loop.call_later(until - seams.clock.monotonic(), self._wake)
+        try:
+            await self._alarm
+        finally:
+            self._alarm = None
+            if timer is not None:
+                timer.cancel()
+
+    def _wake(self) -> None:
+        if self._alarm is not None and not self._alarm.done():
+            self._alarm.set_result(None)
+
+    # -- the lease
+
+    async def _register(self) -> None:
+        """Follow the plan with a lease, until that is no longer needed, or is lost."""
+        owner = seams.random.randbytes(8).hex().encode()
+        key, ttl = self._layout.live + owner, self._role.ttl
+        try:
+            async with self._kv.claim(key, seams.process_name(), ttl=ttl, lost=JobLost) as claim:
+                line = Line(self._kv, self._layout, claim, self._wake)
+                await self._follow_plan_as(_Registration(self._kv, claim, owner, line))
+        except (JobLost, Unavailable, OutcomeUnknown):
+            if not self.is_draining:
+                await self._sleep(seams.clock.monotonic() + PAUSE_SECONDS_MAX)
+        finally:
+            self._is_leaving = False
+
+    async def _follow_plan_as(self, own: _Registration) -> None:
+        self._own, reason = own, "its consumer has stopped"
+        self._planner.registered()
+        watching = asyncio.create_task(self._watch_removals(own))
+        try:
+            await self._follow_plan()
         except Error as error:
             reason = str(error)
             raise
         finally:
-            has_runs = bool(self._runs)
-            self._give_up(JobLost(f"the job's claim was lost: {reason}"))
-            await line.unsettle()
-            if is_orderly and has_runs:
-                with suppress(Error, TimeoutError):
-                    async with asyncio.timeout(RELEASE_SECONDS):
-                        await self._backlog.requeue_all_of(owner)
-
-    def _give_up(self, error: JobLost) -> None:
-        for held in self._held:
-            held.interrupt(error)
-        self._endings.clear()
-        for each in (self._held, self._runs, self._stock):
-            each.clear()
-
-    async def _serve(self, claim: Claim, owner: bytes, line: Line) -> None:
-        self._used_at = seams.clock.monotonic()
-        while True:
-            self._wake.clear()
-            await line.follow(self._backlog)
-            wanted = 0 if self._is_closing else self._hand_out()
-            now = seams.clock.monotonic()
-            if self._takers or self._held or self._ended_at > self._used_at:
-                self._used_at = now
-            if self._is_closing and not self._endings:
-                return
+            self._is_leaving = True
             try:
-                if await self._step(claim, owner, line, wanted):
-                    continue
-            except Rejected as error:
-                self._fail_takers(error)
-                continue
-            if not (self._takers or self._held) and now >= self._used_at + _LINGER_SECONDS:
-                return
-            line.listen(self._wake)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._seconds_to_step(line, wanted)):
-                    await self._wake.wait()
+                own.claim.check()
+                must_release = own.may_have_keys or self._planner.has_jobs
+            except LockLost as error:
+                must_release, reason = False, str(error)
+            watching.cancel()
+            own.line.stop_watching()
+            self._planner.unregistered()
+            handlers, self._handlers, self._own = self._handlers, {}, None
+            for handler in handlers.values():
+                handler.interrupt(reason)
+                handler.finish(is_stored=False)
+            if must_release:
+                await self._release(own)
 
-    async def _step(self, claim: Claim, owner: bytes, line: Line, wanted: int) -> bool:
-        """Do the most urgent thing. Return False if there is nothing to do but wait."""
-        backlog, now = self._backlog, seams.clock.monotonic()
-        if self._stock and now >= self._stock_until:
-            self._return_stock()
-        # A consumer that is not woken for new jobs has no reason to keep up, unless it is busy.
-        is_active = not line.is_joined or bool(backlog.jobs)
-        is_busy = wanted or self._streak >= _STREAK_MIN
-        if (line.is_head or (is_busy and is_active)) and backlog.seconds_to_upkeep <= 0:
-            with suppress(NoSpace):
-                await backlog.keep_up()
-                await self._look(wanted or 1)
-        if self._endings or (wanted and backlog.jobs):
-            await self._exchange(claim, owner, wanted)
-        elif self._deadline <= now:
-            await self._look_last()
-        elif wanted and not backlog.is_whole:
-            await self._look(wanted)
-        elif (wanted or line.is_head) and line.look_at <= now:
-            await self._join(line, wanted)
-        elif line.is_joined and not wanted and self._must_leave(line, now):
-            await line.leave()
-        else:
-            return False
-        return True
+    async def _release(self, own: _Registration) -> None:
+        """Give back what is left. A claim that is still on its way then fails, or is found."""
+        with suppress(Error, TimeoutError):
+            async with asyncio.timeout(RELEASE_SECONDS):
+                await own.claim.release(op.put(self._layout.draining_key(own.owner), b""))
+                await recovery.recover(self._kv, self._layout, self._expiry, own.owner)
 
-    def _must_leave(self, line: Line, now: float) -> bool:
-        """A busy consumer stays at the head until there is a job for another. It is often idle
-        again before that, and nobody had to be woken.
-        """
-        has_work_for_others = self._backlog.jobs or not self._backlog.is_whole
-        has_no_taker = not (self._takers or self._held) and now >= self._used_at + _RETURN_SECONDS
-        return bool(has_work_for_others) or has_no_taker or not line.is_head
+    # -- removals
 
-    def _seconds_to_step(self, line: Line, wanted: int) -> float | None:
-        times = [self._deadline]
-        if self._stock:
-            times.append(self._stock_until)
-        if wanted or line.is_head:
-            times.append(line.look_at)
-        if line.is_joined and not (self._takers or self._held):
-            times.append(self._used_at + _RETURN_SECONDS)
-        if not (self._takers or self._held):
-            times.append(self._used_at + _LINGER_SECONDS)
-        seconds = min(times) - seams.clock.monotonic()
-        if line.is_head:
-            seconds = min(seconds, self._backlog.seconds_to_upkeep)
-        return None if seconds == inf else seconds
+    async def _watch_removals(self, own: _Registration) -> None:
+        """Without this, a removal would be noticed only at the next exchange."""
+        await asyncio.sleep(_UNWATCHED_SECONDS)
+        prefix = self._layout.ended + own.owner + b":"
+        with suppress(Error):
+            while True:
+                found = await self._kv.txn(then=[op.get(prefix, prefix=True)])
+                self._note_removals(own, found.found(0))
+                watch = self._kv.watch(prefix, prefix=True, start_revision=found.revision + 1)
+                with suppress(Compacted):
+                    async with aclosing(watch):
+                        async for event in watch:
+                            self._note_removals(own, [event.kv])
 
-    # -- takers
+    def _note_removals(self, own: _Registration, marks: Iterable[KeyValue]) -> None:
+        own.removals.update(pair.key for pair in marks if pair.value == REMOVED)
+        if own.removals:
+            self._wake()
 
-    @property
-    def _has_takers(self) -> bool:
-        self._takers = deque(each for each in self._takers if not each.result.done())
-        return bool(self._takers)
-
-    @property
-    def _deadline(self) -> float:
-        return min((each.deadline for each in self._takers), default=inf)
-
-    def _hand_out(self) -> int:
-        """Give the stock to the takers. Return how many more jobs they can have."""
-        waiting: deque[_Taker] = deque()
-        for taker in self._takers:
-            if taker.result.done():
-                continue
-            if self._stock and self._solitude.admits(taker.is_nested):
-                taker.result.set_result(self._solitude.deliver(self._stock.popleft()))
-            else:
-                waiting.append(taker)
-        self._takers = waiting
-        return sum(self._solitude.admits(taker.is_nested) for taker in waiting)
-
-    def _fail_takers(self, error: Error) -> None:
-        while self._takers:
-            if not (result := self._takers.popleft().result).done():
-                result.set_exception(error)
-
-    # -- requests
-
-    async def _look(self, wanted: int = 1) -> None:
-        found = await self._kv.txn(
-            then=self._backlog.reads(wanted, is_thorough=not self._backlog.jobs)
-        )
-        self._backlog.update(found.revision, found.responses, len(self._runs))
-
-    async def _look_last(self) -> None:
-        """Look everywhere. Then tell the takers whose time is up, if there is no job for them."""
-        backlog, started = self._backlog, seams.clock.monotonic()
-        backlog.forget()
-        await self._look()
-        with suppress(NoSpace):
-            if await backlog.keep_up(is_thorough=True):
-                await self._look()
-        for taker in self._takers:
-            has_hope = backlog.jobs and self._solitude.admits(taker.is_nested)
-            if taker.deadline <= started and not (has_hope or taker.result.done()):
-                taker.result.set_result(None)
-
-    async def _join(self, line: Line, wanted: int) -> None:
-        joining, reads = line.joining(), self._backlog.reads(wanted, is_thorough=True)
-        found = await self._patient.txn(then=[*joining, *reads], idempotent=True)
-        self._backlog.update(found.revision, found.responses[len(joining) :], len(self._runs))
-        await line.settle(found.revision, found.responses[len(joining) - 1])
-
-    async def _exchange(self, claim: Claim, owner: bytes, wanted: int) -> None:
-        """End some jobs, claim others, and list the next, in one transaction."""
-        backlog, batch = self._backlog, self._endings.next_batch()
-        if self._streak >= _STREAK_MIN and self._solitude.admits(False):
-            wanted += max(0, len(batch.jobs) - len(self._stock))
-        run, reads, claiming = None, [], []
-        if batch.has_room:
-            if wanted and backlog.jobs:
-                run = Run.new(self._layout, owner, next(self._numbers), backlog.choose(wanted))
-                claiming.append(run.claiming(backlog.revision))
-                self._runs.add(run)
-            reads = backlog.reads(max(wanted, len(batch.jobs)), is_thorough=False)
-        result = await self._send(claim, batch, [*claiming, *reads])
-        if run is not None:
-            await self._stock_up(claim, run, result, len(batch.then))
-        if isinstance(result, Error):
-            raise result
-        if result and reads and result.responses:
-            backlog.update(result.revision, result.responses[-len(reads) :], len(self._runs))
-        elif reads:
-            backlog.forget()
-
-    async def _send(
-        self, claim: Claim, batch: Batch, others: list[Operation]
-    ) -> TxnResult | Error | None:
-        """Return None if the batch has been queued again, or an error that is not a job's."""
-        kv = self._patient.fenced_by(*batch.fences) if batch.fences else self._patient
-        try:
-            result = await kv.txn_once(
-                when=batch.when, then=[*batch.then, *others], otherwise=batch.otherwise
-            )
-        except (Rejected, LockLost) as error:
-            claim.check()
-            if not batch.jobs:
-                return error
-            held = batch.jobs[0]
-            if others or len(batch.jobs) > 1:
-                self._endings.split(batch)
-            elif isinstance(held.outcome, Done):
-                held.finish(error)  # Its taker ends it again, as a failure.
-            elif isinstance(held.outcome, Bury):  # The dead letters may be at a quota.
-                held.outcome = Requeue(held.outcome.record, _BURIAL_RETRY_SECONDS)
-                self._endings.split(batch)
-            else:
-                raise claim.lose(f"a job could not be given back: {error}") from error
-            return None
-        if result:
-            self._note_ended(batch)
-            return result
-        if not self._endings.learn_successors(batch, result):
-            raise claim.lose("the keys of its jobs were changed")
-        return None
-
-    def _note_ended(self, batch: Batch) -> None:
-        for run in {held.run: None for held in batch.jobs}:
-            run.settled_version += 1
-        for held in batch.jobs:
-            run = held.run
-            run.settled.add(held.position)
-            if not isinstance(held.outcome, Done):
-                run.has_stops = True
-            if held.successor or (isinstance(held.outcome, Requeue) and not held.outcome.delay):
-                self._backlog.note_due(0)
-            if len(run.settled) == len(run.jobs):
-                self._runs.discard(run)
-            del self._held[held]
-            held.finish(None)
-            self._ended_at = seams.clock.monotonic()
-
-    async def _stock_up(
-        self, claim: Claim, run: Run, result: TxnResult | Error | None, position: int
-    ) -> None:
-        """Find out whether the run was claimed."""
-        if isinstance(result, TxnResult) and result.responses:
-            is_claimed = getattr(result.responses[position], "succeeded", False)
-            run.revision = result.revision if is_claimed else 0
-        else:  # The response was lost, or etcd may have applied what it has rejected.
-            found = await self._patient.txn(then=[keys_of(run.key, run.key + b"\0")])
-            run.revision = sum(pair.create_revision for pair in found.found(0))
-        if not run.revision:
-            self._runs.discard(run)
-            self._backlog.note_collision()
+    def _stop_removed_jobs(self, own: _Registration) -> None:
+        if not own.removals:
             return
-        jobs = [Held(claim, run, position) for position in range(len(run.jobs))]
-        self._held.update(dict.fromkeys(jobs))
-        self._stock += jobs
-        self._stock_until = seams.clock.monotonic() + _RETURN_SECONDS
+        removals, own.removals = own.removals, set()
+        for state, jobs in self._planner.jobs.items():
+            for held in [each for each in jobs if each.ended_key in removals]:
+                if held.is_removed:
+                    continue
+                held.is_removed, held.outcome = True, outcomes.removed(held.job)
+                if state is State.RUNNING:
+                    self._handlers[held].interrupt("the job was removed")
+                elif held in self._handlers:
+                    self._handlers[held].reconsider(None)
+
+    # -- exchanges
+
+    async def _exchange(self, own: _Registration, step: Exchange) -> None:
+        planner, had_keys = self._planner, own.may_have_keys
+        run = self._new_run(own, step.claiming) if step.claiming else None
+        own.may_have_keys = True
+        rejection = result = None
+        try:
+            result = await self._send(own, step, run)
+        except (Rejected, LockLost) as error:
+            own.claim.check()
+            rejection = error
+        if result:
+            self._note_stored(own, step.ending, result.revision)
+        else:
+            planner.not_stored()
+        jobs: list[Held] = []
+        if result and result.responses:
+            pages = pages_in(result.responses)
+            if run and getattr(result.responses[0], "succeeded", False):
+                run.revision = result.revision
+                jobs = transactions.claimed(run, pages)
+            listing = list(pages)[-len(step.reads) :]  # An `on_done` may have read something too.
+            planner.listed(step.reads, result.revision, listing, seams.clock.monotonic())
+        else:
+            # The response was lost, or etcd may have applied what it has rejected.
+            planner.outdated()
+            if run and (result or rejection):
+                jobs, _ = await recovery.read_run(own.kv, self._layout, run.key)
+        if run:
+            planner.claimed(step.claiming, jobs, seams.clock.monotonic())
+        own.may_have_keys = had_keys or step.is_draining
+        if rejection:
+            self._handle_rejection(own, step.ending, rejection)
+        elif result is not None and not result:
+            self._handle_conflict(own, step.ending, result)
+
+    def _new_run(self, own: _Registration, entries: list[Entry]) -> Run:
+        name = b"%b:%x:%d" % (own.owner, next(own.numbers), len(entries))
+        started = datetime_of(seams.clock.time_ns())
+        return Run(
+            self._layout, name, Claiming(entries, own.worker, started, self._role.is_isolated)
+        )
+
+    async def _send(self, own: _Registration, step: Exchange, run: Run | None) -> TxnResult:
+        layout = self._layout
+        await recovery.lease_results(own.kv, self._expiry, step.ending)
+        ending = transactions.ending(layout, own.owner, step.ending, own.known_at)
+        # The claim comes first, so that it cannot delete a job that an `on_done` puts.
+        then: list[Operation] = []
+        if run:
+            then.append(transactions.claiming(layout, run, step.listed_at))
+        if step.is_draining:
+            then.append(op.put(layout.draining_key(own.owner), b""))
+        then += [*ending.then, *nested(step.reads, _FLAT_READS_MAX)]
+        fences = [
+            claim
+            for held in step.ending
+            if isinstance(held.outcome, Delete) and not held.is_removed
+            for claim in self._handlers[held].fences
+        ]
+        kv = own.kv.fenced_by(*fences) if fences else own.kv
+        return await kv.txn_once(when=ending.when, then=then, otherwise=ending.otherwise)
+
+    def _note_stored(self, own: _Registration, jobs: list[Held], revision: int) -> None:
+        own.known_at = revision
+        self._planner.stored(seams.clock.monotonic())
+        for held in jobs:
+            held.run.ended += 1
+            if handler := self._handlers.pop(held, None):
+                handler.finish(is_stored=True)
+
+    def _handle_conflict(self, own: _Registration, jobs: list[Held], result: TxnResult) -> None:
+        """The jobs are sent again if a removal or a new successor explains the failure."""
+        marks, has_new_successor = transactions.learn(jobs, result.responses)
+        news = {pair.value for pair in marks if pair.mod_revision > own.known_at}
+        if news - {REMOVED} or not (news or has_new_successor):
+            raise own.claim.lose("the keys of its jobs were changed")
+        own.known_at = result.revision
+        self._note_removals(own, marks)
+
+    def _handle_rejection(self, own: _Registration, jobs: list[Held], error: Error) -> None:
+        """Send each job alone, to find the one that is to blame."""
+        if not jobs:
+            raise error
+        held = jobs[0]
+        if not held.is_solo:
+            for each in jobs:
+                each.is_solo = True
+                if isinstance(error, LeaseNotFound):
+                    self._expiry.forget(each.lease)
+        elif isinstance(held.outcome, Delete) and not held.is_removed:
+            self._handlers[held].reconsider(error)
+        else:
+            raise own.claim.lose(f"a job could not be given back: {error}") from error

@@ -1,90 +1,85 @@
-"""The keys of a queue, and their values. For the queue `mail`:
+"""The keys of a queue. For the queue `mail`, a job has these:
 
-    mail/ready:PLACE           a job that can be claimed. Key order is queue order
-    mail/later:DUE:PLACE       one that a consumer moves there once it is due
-    mail/run:OWNER:N:SIZE      a batch of claimed jobs, which have moved into its value
-    mail/settled:OWNER:N:SIZE  the positions of those that have ended, while others still run
-    mail/stop:OWNER:N:SIZE:I   fences off the late writes of one that has failed
-    mail/stop:OWNER:N:SIZE:go  its last job has lost a worker before, and has now started
-    mail/live:OWNER            a consumer's host and process, on its lease
-    mail/idle:REVISION         its place in the line of idle consumers, on the same lease
-    mail/id:ID                 exists while a job with an ID of the caller's choice waits or runs
-    mail/then:ID               the job that follows a running one with the same ID
-    mail/dead/...              the dead letters, which are another queue
+    mail/payload:NAME             its payload, which is written once and never moves
+    mail/record:NAME              its attempts and its location, once it has been moved
 
-A *place* is the priority, the time of the put, the form of the value, a colon and the job's ID.
-Times are hexadecimal nanoseconds of Unix time.
+It is also in exactly one of these places:
 
-Release 0.3 stored `mail/job:TIME:ID`, with a `lock:` and an `attempts:` key beside it. Consumers
-move such a job to `ready:` once it has no lock, whose lease may be the delay of a retry.
+    mail/list:ready:PLACE         it can be claimed. Key order is queue order
+    mail/list:later:PLACE         it can be claimed once the time in its place has come
+    mail/list:lost:PLACE          it has lost its worker, and may have been the cause
+    mail/next:ID                  it waits until an earlier job with its ID has ended
+    mail/claimed:OWNER:N:SIZE     it is in this run, unless that has an `ended:` key for it
+    mail/dead/list:...            it is a dead letter. Those are another queue
+
+The other keys are:
+
+    mail/id:ID, mail/running:ID   a job with an ID of the caller's choice waits, or is in this run
+    mail/result:ID                a job that has ended, if it is kept. The key expires
+    mail/ended:OWNER:N:SIZE:I     job I has left its run, or is asked to. This fences its writes
+    mail/claimed:OWNER:draining:0 this consumer is shutting down, so its end is not a crash
+    mail/live:OWNER               a consumer's host and process, on its lease
+    mail/idle:REVISION            its place in the line of idle consumers, on the same lease
+
+A NAME is the job's ID, `#`, a token that tells jobs with that ID apart, and the payload's size. A
+PLACE is the priority, a time, a digit of flags, `:` and the name. Numbers are hexadecimal, and
+times are nanoseconds of Unix time.
 """
 
 from __future__ import annotations
 
 import threading
+from functools import cached_property
 from typing import NamedTuple
-
-import msgspec
 
 from esker.client import op
 from esker.client.runtime import seams
-from esker.protocol.messages import PutRequest, RangeRequest
+from esker.protocol.messages import RangeRequest
 
 PRIORITY_MAX = 100
-RUNNING, WAITING = b"running", b""
-"""The values of an `id:` key."""
 JOB_BYTES_MAX = 1 << 20
-"""Well below a member's limit for a request, so that a transaction can move any job."""
+"""This leaves room for other writes in a request, for which a member allows 1.5 MiB."""
+READY, LATER, LOST = b"ready:", b"later:", b"lost:"
+REMOVED = b"removed"
+"""The value of an `ended:` key that asks the consumer to stop the job and delete it."""
 
-_PLAIN, _PLAIN_NAMED, _RECORD = b"a", b"n", b"r"
-"""The forms: a new job's value is its bare payload, and that of any other a `Record`."""
-_TIME, _FORM, _ID = slice(2, 18), slice(18, 19), slice(20, None)
+_NAME_START = 20
+_SIZE_DIGITS = 6
+_IS_NAMED, _HAS_RECORD = 1, 2
 
 _last = threading.local()
 
 
-class Record(msgspec.Struct, omit_defaults=True, gc=False):
-    """A job's payload and its past.
-
-    - `is_named`: it has an `id:` key.
-    - `attempts`: those that have ended. A dead letter has them in `attempts_made`, and starts anew.
-    - `crashes`: how many of the last attempts have ended with the loss of their worker.
-    - `has_ended`: nothing is left to do but to pass its ID on.
-    """
-
-    value: bytes
-    is_named: bool = False
-    attempts: int = 0
-    crashes: int = 0
-    error: str = ""
-    attempts_made: int = 0
-    has_ended: bool = False
+def ascending_time() -> int:
+    """Return the time. Within a thread it ascends, even if the clock does not."""
+    time = _last.time = max(seams.clock.time_ns(), getattr(_last, "time", 0) + 1)
+    return time
 
 
-_decode_record = msgspec.msgpack.Decoder(Record).decode
+def name_of(job_id: bytes, token: bytes, size: int) -> bytes:
+    return b"%b#%b%0*x" % (job_id, token, _SIZE_DIGITS, size)
 
 
-class Stored(NamedTuple):
-    """A job as the cluster has it."""
+def id_in(name: bytes) -> bytes:
+    return name.rpartition(b"#")[0]
+
+
+def size_in(name: bytes) -> int:
+    return int(name[-_SIZE_DIGITS:], 16)
+
+
+class Entry(NamedTuple):
+    """A job in one of the lists `READY`, `LATER` and `LOST`. Entries sort in queue order."""
 
     place: bytes
-    data: bytes
+    list: bytes
 
     @classmethod
-    def new(cls, job_id: bytes, value: bytes, *, priority: int, is_named: bool, due: int) -> Stored:
-        """A thread's places ascend, even if the clock does not."""
-        _last.time = max(seams.clock.time_ns(), getattr(_last, "time", 0) + 1)
-        form = _PLAIN_NAMED if is_named else _PLAIN
-        time = max(_last.time, due)
-        return cls(b"%02x%016x%b:%b" % (PRIORITY_MAX - priority, time, form, job_id), value)
-
-    @classmethod
-    def of_old_release(cls, place: bytes, value: bytes) -> Stored:
-        return cls(b"%02x%b%b%b" % (PRIORITY_MAX, place[:16], _PLAIN_NAMED, place[16:]), value)
-
-    @property
-    def id(self) -> bytes:
-        return self.place[_ID]
+    def of(
+        cls, kind: bytes, name: bytes, *, priority: int, time: int, is_named: bool, has_record: bool
+    ) -> Entry:
+        flags = _IS_NAMED * is_named + _HAS_RECORD * has_record
+        return cls(b"%02x%016x%d:%b" % (PRIORITY_MAX - priority, time, flags, name), kind)
 
     @property
     def priority(self) -> int:
@@ -92,51 +87,82 @@ class Stored(NamedTuple):
 
     @property
     def time(self) -> int:
-        return int(self.place[_TIME], 16)
+        """When the job was put, or when it is due."""
+        return int(self.place[2:18], 16)
 
     @property
-    def record(self) -> Record:
-        form = self.place[_FORM]
-        if form == _RECORD:
-            return _decode_record(self.data)
-        return Record(self.data, form == _PLAIN_NAMED)
+    def is_named(self) -> bool:
+        """Whether it holds its ID, so that no other job with that ID can wait or run."""
+        return bool(self.place[18] & _IS_NAMED)
 
-    def with_record(self, record: Record, *, time: int | None = None) -> Stored:
-        head = self.place[: _TIME.stop] if time is None else b"%b%016x" % (self.place[:2], time)
-        return Stored(b"%b%b:%b" % (head, _RECORD, self.id), msgspec.msgpack.encode(record))
+    @property
+    def has_record(self) -> bool:
+        return bool(self.place[18] & _HAS_RECORD)
+
+    @property
+    def name(self) -> bytes:
+        return self.place[_NAME_START:]
+
+    @property
+    def id(self) -> bytes:
+        return id_in(self.name)
 
 
 class Layout:
-    """The prefixes of one queue's keys. A consumer at the head of the line watches those from
-    `idle` to `ready`, so the ones that it does not need sort outside of that range.
+    """The prefixes of one queue's keys.
+
+    A queue shares `payload` and `record` with its dead letters, so one quota can bound both. The
+    first idle consumer watches the keys from `idle` to `live`, so those it does not need sort
+    outside of that range.
     """
 
     def __init__(self, name: bytes) -> None:
+        root = name
+        while root.endswith(b"/dead"):
+            root = root.removesuffix(b"/dead")
         self.name = name
-        self.marker, self.idle = name + b"/id:", name + b"/idle:"
-        self.later, self.live, self.ready = name + b"/later:", name + b"/live:", name + b"/ready:"
-        self.run, self.settled, self.stop = name + b"/run:", name + b"/settled:", name + b"/stop:"
-        self.then = name + b"/then:"
-        self.old_job, self.old_lock = name + b"/job:", name + b"/lock:"
-        self.old_attempts = name + b"/attempts:"
+        self.payload = root + b"/payload:"
+        self.record = root + b"/record:"
+        self.result = root + b"/result:"
+        self.lists = name + b"/list:"
+        self.claimed = name + b"/claimed:"
+        self.ended = name + b"/ended:"
+        self.waiting = name + b"/id:"
+        self.running = name + b"/running:"
+        self.next = name + b"/next:"
+        self.idle = name + b"/idle:"
+        self.live = name + b"/live:"
+        self._relative_lists = self.lists[len(root) :]
 
-    @property
+    @cached_property
     def dead(self) -> Layout:
         return Layout(self.name + b"/dead")
 
-    def put_ready(self, job: Stored) -> PutRequest:
-        return PutRequest(self.ready + job.place, job.data)
+    def key_of(self, entry: Entry) -> bytes:
+        return self.lists + entry.list + entry.place
 
-    def put_later(self, job: Stored, due: int) -> PutRequest:
-        return PutRequest(self.later_at(due) + job.place, job.data)
+    def entry_at(self, key: bytes) -> Entry:
+        end = key.index(b":", len(self.lists)) + 1
+        return Entry(key[end:], key[len(self.lists) : end])
 
-    def later_at(self, due: int) -> bytes:
-        return b"%b%016x:" % (self.later, due)
+    def location_of(self, entry: Entry) -> bytes:
+        """Return an entry's key without the job's name, and without the queue's, which depends on
+        the client's namespace.
+        """
+        return self._relative_lists + entry.list + entry.place[:_NAME_START]
 
-    def parse_later(self, key: bytes) -> tuple[int, bytes]:
-        """Return the due time and the place."""
-        due, _, place = key[len(self.later) :].partition(b":")
-        return int(due, 16), place
+    def entry_in(self, location: bytes, name: bytes) -> Entry | None:
+        """Undo `location_of`. Return None if the location is in another queue."""
+        if not location.startswith(self._relative_lists):
+            return None
+        return self.entry_at(self.lists + location[len(self._relative_lists) :] + name)
+
+    def draining_key(self, owner: bytes) -> bytes:
+        return self.claimed + owner + b":draining:0"
+
+    def owner_and_size(self, claimed_key: bytes) -> tuple[bytes, int]:
+        owner, _, size = claimed_key[len(self.claimed) :].split(b":")
+        return owner, int(size)
 
 
 def end_of(prefix: bytes) -> bytes:

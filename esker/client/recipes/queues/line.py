@@ -2,104 +2,88 @@
 
 The newest consumer is at the head, and watches the jobs. After a restart of all workers, nobody
 then waits behind the keys of dead ones. Each of the others watches the key of the one ahead of it.
-Those near the head also list the jobs now and then, in case the ones ahead are stuck.
 """
 
 from __future__ import annotations
 
 import asyncio
-from math import inf
+from collections.abc import Callable
+from contextlib import aclosing
+from typing import Any
 
 from esker.client import op
 from esker.client.errors import Compacted, Error
 from esker.client.keys import Claim, KeyClient, Watch
 from esker.client.op import Operation
-from esker.client.recipes.queues.backlog import HORIZON_SECONDS, Backlog
 from esker.client.recipes.queues.layout import Layout, end_of, keys_of
+from esker.client.recipes.queues.planner import Planner
 from esker.client.runtime import seams
-from esker.protocol.kv import EventType
+from esker.protocol.kv import Event, EventType
 from esker.protocol.messages import RangeResponse
-
-_POLL_SECONDS = 1.0
-"""Times the square of the number of consumers ahead, so a line of any length polls as little as
-two of them would.
-"""
 
 
 class Line:
-    """One consumer's place.
+    """One consumer's key in the line, and its watch. That calls `wake` when it has news."""
 
-    - `is_joined`: its key may exist.
-    - `look_at`: when to read the line and the jobs again, on the monotonic clock.
-    - `_listening`: waits until the watch has an event.
-    """
-
-    def __init__(self, kv: KeyClient, layout: Layout, claim: Claim) -> None:
-        self.is_joined = self.is_head = False
-        self.look_at = -inf
-        self._kv, self._layout, self._claim = kv, layout, claim
+    def __init__(
+        self, kv: KeyClient, layout: Layout, claim: Claim, wake: Callable[[], object]
+    ) -> None:
+        self._kv, self._layout, self._claim, self._wake = kv, layout, claim, wake
         self._key = b"%b%016x" % (layout.idle, claim.revision)
-        self._watch: Watch | None = None
-        self._listening: asyncio.Task[Error | None] | None = None
+        self._has_key = self._is_head = False
+        self._watching: asyncio.Task[None] | None = None
+        self._events: list[Event] = []
+        self._error: Error | None = None
 
     def joining(self) -> list[Operation]:
-        """Return operations whose last response is for `settle`."""
+        """Return operations with one read, whose response is for `watch`."""
         ahead = keys_of(self._key + b"\0", end_of(self._layout.idle), limit=1)
-        if self.is_joined:
+        if self._has_key:
             return [ahead]
-        self.is_joined = True
         return [op.put(self._key, b"", lease=self._claim.lease), ahead]
 
-    async def settle(self, revision: int, ahead: object) -> None:
-        assert isinstance(ahead, RangeResponse)
-        await self.unsettle()
-        layout, self.is_head = self._layout, not ahead.kvs
-        keys = (layout.idle, end_of(layout.ready)) if self.is_head else (ahead.kvs[0].key, None)
-        self._watch = self._kv.watch(*keys, start_revision=revision + 1)
-        pause = HORIZON_SECONDS if self.is_head else _POLL_SECONDS * ahead.count**2
-        self.look_at = seams.clock.monotonic() + pause
+    def watch(self, revision: int, ahead: RangeResponse) -> None:
+        self.stop_watching()
+        self._has_key, self._is_head, layout = True, not ahead.kvs, self._layout
+        keys = (layout.idle, end_of(layout.live)) if self._is_head else (ahead.kvs[0].key, None)
+        watch = self._kv.watch(*keys, start_revision=revision + 1)
+        self._watching = asyncio.create_task(self._collect(watch))
 
-    async def unsettle(self) -> None:
-        watch, listening = self._watch, self._listening
-        self._watch, self._listening, self.is_head, self.look_at = None, None, False, -inf
-        if listening is not None:
-            listening.cancel()
-        if watch is not None:
-            await watch.aclose()
+    def stop_watching(self) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
+        self._watching, self._events, self._error = None, [], None
 
     async def leave(self) -> None:
-        await self.unsettle()
-        self.is_joined = False
+        self.stop_watching()
+        self._has_key = False
         await self._kv.txn(then=[op.delete(self._key)], idempotent=True)
 
-    def listen(self, wake: asyncio.Event) -> None:
-        """Set `wake` once there is something for `follow`."""
-        if self._watch is not None and self._listening is None:
-            self._listening = asyncio.create_task(_until_event(self._watch, wake))
+    async def _collect(self, watch: Watch) -> None:
+        try:
+            async with aclosing(watch):
+                async for response in watch.responses():
+                    self._events += response.events
+                    self._wake()
+        except Error as error:
+            self._error = error
+            self._wake()
 
-    async def follow(self, backlog: Backlog) -> None:
-        """Pass on what the watch has brought."""
-        if self._watch is None or self._listening is None or not self._listening.done():
+    def report_to(self, planner: Planner[Any]) -> None:
+        """Pass on what the watch has brought. Call this only between steps: the listing in a
+        response would otherwise replace events that are newer.
+        """
+        if not (self._events or self._error):
             return
-        listening, self._listening = self._listening, None
-        if error := listening.result():
-            await self.unsettle()
-            if isinstance(error, Compacted):
-                return
+        events, error, self._events = self._events, self._error, []
+        layout = self._layout
+        put = [pair.key for kind, pair, _ in events if kind is EventType.PUT]
+        deleted = [pair.key for kind, pair, _ in events if kind is not EventType.PUT]
+        has_ended = any(key.startswith(layout.live) for key in deleted)
+        planner.watched(events, seams.clock.time_ns(), has_consumer_ended=has_ended)
+        is_overtaken = any(key.startswith(layout.idle) and key > self._key for key in put)
+        if error or is_overtaken or not self._is_head:
+            self.stop_watching()
+            planner.line_changed()
+        if error and not isinstance(error, Compacted):
             raise error
-        events, idle = list(iter(self._watch.poll, None)), self._layout.idle
-        backlog.follow(events)
-        joined = (each.kv.key for each in events if each.type is EventType.PUT)
-        if not self.is_head or any(key.startswith(idle) and key > self._key for key in joined):
-            await self.unsettle()
-
-
-async def _until_event(watch: Watch, wake: asyncio.Event) -> Error | None:
-    """An error is returned, because nobody may be left to take it."""
-    try:
-        await watch.wait()
-    except Error as error:
-        return error
-    finally:
-        wake.set()
-    return None

@@ -7,21 +7,22 @@ import logging
 import signal
 from argparse import ArgumentParser
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, ExitStack, suppress
-from functools import partial
+from contextlib import ExitStack, suppress
 from typing import Any
 
+from django.core.cache import caches
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
-from esker.client import Client, Error
-from esker.client.runtime.termination import handle_here
+from esker.client import Error, ProcessLimits, ProcessPool
 from esker.django import cluster, framework
 from esker.django.backend import TaskBackend
-from esker.django.records import Record
+from esker.django.runner import Runner
 from esker.django.worker import Worker
 
 log = logging.getLogger("esker.django")
+
+_STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
 
 
 class Command(BaseCommand):
@@ -32,51 +33,48 @@ class Command(BaseCommand):
         add("queues", nargs="*", metavar="QUEUE", help="the default is all of QUEUES")
         add("--backend", default="default", help="the alias in TASKS [default]")
         add("--concurrency", type=int, default=4, help="tasks at a time, for each queue [4]")
+        add("--time-limit", type=float, default=3600, help="seconds for a task, or 0 [3600]")
+        add("--max-tasks", type=int, default=1000, help="tasks until a child is replaced [1000]")
+        add("--max-memory", type=int, default=0, help="MiB at which a child is replaced [no limit]")
         add("--drain", type=float, default=25, help="seconds for tasks to finish on SIGTERM [25]")
         add("--ttl", type=int, default=10, help="seconds until a dead worker is noticed [10]")
 
     def handle(self, *_args: object, **options: Any) -> None:
-        alias = options["backend"]
-        if alias not in framework.task_backends:
-            raise CommandError(f"TASKS has no {alias!r}")
-        backend = framework.task_backends[alias]
-        if not isinstance(backend, TaskBackend):
-            raise CommandError(f"TASKS[{alias!r}] must have the BACKEND esker.django.TaskBackend")
-        if min(options["concurrency"], options["ttl"]) < 1:
-            raise CommandError("--concurrency and --ttl must be at least 1")
-        queues = _chosen(backend, options["queues"])
+        backend = _backend(options["backend"])
+        queues, limits = _chosen(backend, options["queues"]), _limits(options)
+        periodic = {
+            name: backend.record_of(each) for name, each in backend.config.schedules.items()
+        }
         self._is_quiet, self._last_problem = not options["verbosity"], ""
-        connections.close_all()  # The system checks may have opened some.
+        _close_connections()
         with ExitStack() as stack:
+            for number in _STOP_SIGNALS:
+                stack.callback(signal.signal, number, signal.getsignal(number))
+            pool = ProcessPool(Runner(backend, self._say), limits, ttl=options["ttl"])
+            stack.enter_context(pool)
             try:
                 # A task that has finished keeps its result through an outage, and is not repeated.
                 kv = cluster.connect(
                     backend.config, stack, fail_fast=False, retry_timeout=None, on_retry=self._warn
                 )
-                asyncio.run(self._work(backend, kv, queues, options))
+                worker = Worker(backend, kv, pool, periodic)
+                schedules = ", ".join(periodic) or "none"
+                greeting = (
+                    f"Worker {worker.id}. Queues: {', '.join(queues)}. Schedules: {schedules}."
+                )
+                asyncio.run(self._work(worker, queues, options, greeting))
             except Error as error:
                 raise CommandError(str(error)) from error
 
     async def _work(
-        self, backend: TaskBackend, kv: Client, queues: Sequence[str], options: dict[str, Any]
+        self, worker: Worker, queues: Sequence[str], options: dict[str, Any], greeting: str
     ) -> None:
-        async with kv, AsyncExitStack() as stack:
-            worker = Worker(backend, kv, self._report)
-            terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
-            running = asyncio.create_task(worker.run(queues, **terms))
-            # With the loop's own handlers, a signal to a forked child would stop the worker.
-            stop = partial(asyncio.get_running_loop().call_soon_threadsafe, running.cancel)
-            for number in (signal.SIGINT, signal.SIGTERM):
-                stack.callback(signal.signal, number, signal.getsignal(number))
-                handle_here(number, stop)
-            schedules = ", ".join(backend.config.schedules) or "none"
-            self._say(f"Worker {worker.id}. Queues: {', '.join(queues)}. Schedules: {schedules}.")
-            with suppress(asyncio.CancelledError):
-                await running
-
-    def _report(self, record: Record) -> None:
-        status = "will be retried" if record.status == "READY" else record.status
-        self._say(f"{record.task} {record.id} {status}")
+        terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
+        running = asyncio.create_task(worker.run(queues, **terms))
+        _cancel_on_signals(running)
+        self._say(greeting)
+        with suppress(asyncio.CancelledError):
+            await running
 
     def _say(self, line: str) -> None:
         """A closed pipe must not fail a task."""
@@ -91,9 +89,51 @@ class Command(BaseCommand):
         self._last_problem = str(error)
 
 
+def _backend(alias: str) -> TaskBackend:
+    if alias not in framework.task_backends:
+        raise CommandError(f"TASKS has no {alias!r}")
+    backend = framework.task_backends[alias]
+    if not isinstance(backend, TaskBackend):
+        raise CommandError(f"TASKS[{alias!r}] must have the BACKEND esker.django.TaskBackend")
+    return backend
+
+
 def _chosen(backend: TaskBackend, named: Sequence[str]) -> list[str]:
     if backend.queues and (unknown := set(named) - backend.queues):
         raise CommandError(f"QUEUES does not have {', '.join(sorted(unknown))}")
     if not (named or backend.queues):
         raise CommandError("QUEUES is empty, so name the queues to work on")
     return sorted(set(named) or backend.queues)
+
+
+def _limits(options: dict[str, Any]) -> ProcessLimits:
+    if min(options["concurrency"], options["ttl"]) < 1:
+        raise CommandError("--concurrency and --ttl must be at least 1")
+    limits = options["time_limit"], options["max_tasks"], options["max_memory"] << 20
+    if min(limits) < 0:
+        raise CommandError("a limit must be positive, or 0 for none")
+    return ProcessLimits(*(limit or None for limit in limits))
+
+
+def _close_connections() -> None:
+    """The system checks may have opened some, which the children must not share."""
+    for database in connections.all(initialized_only=True):
+        database.close()
+        if hasattr(database, "close_pool"):
+            database.close_pool()
+    caches.close_all()
+
+
+def _cancel_on_signals(task: asyncio.Task[None]) -> None:
+    """The first signal starts the drain. Only a second Ctrl-C ends it early."""
+    received: list[int] = []
+
+    def handle(number: int, _frame: object) -> None:
+        is_second_interrupt = number == signal.SIGINT and received.count(number) == 1
+        if (not received or is_second_interrupt) and not task.done():
+            task.get_loop().call_soon_threadsafe(task.cancel)
+        received.append(number)
+
+    for number in _STOP_SIGNALS:
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # As by nohup.
+            signal.signal(number, handle)

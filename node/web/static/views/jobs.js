@@ -150,7 +150,7 @@ export class JobsView {
       [when(each.time), each.worker && h("div", {}, code(each.worker))],
       [
         ["dead", "delayed"].includes(each.state) && this.action("Retry", "retry", each),
-        each.state !== "running" && this.action("Remove", "remove", each),
+        this.action("Remove", "remove", each),
       ],
     ];
     const ofState = (state) => {
