@@ -20,8 +20,11 @@ therefore keep every entry after `durable_index`.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
+
+from mypy_extensions import mypyc_attr
 
 from esker.mvcc.errors import CorruptionError
 
@@ -51,51 +54,64 @@ class ReadSnapshot(Protocol):
     def close(self) -> None: ...
 
 
-class Backend(Protocol):
-    """A member's tables. Call every method on the event loop thread; only `close` blocks on I/O."""
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Backend:
+    """A member's tables. Call every method on the event loop thread; only `close` blocks on I/O.
 
-    @property
-    def durable_index(self) -> int:
-        """The highest index up to which all entries are durable."""
+    `durable_index` is the highest index up to which all entries are durable.
+    """
 
+    durable_index: int
+
+    @abstractmethod
     def put(self, table: str, key: bytes, value: bytes) -> None:
         """Write one row. KEY rows must be written in ascending order and are never overwritten."""
 
+    @abstractmethod
     def delete(self, table: str, key: bytes) -> None:
         """Delete one row. Deleting a missing row is not an error."""
 
+    @abstractmethod
     def delete_many(self, table: str, keys: Sequence[bytes]) -> None:
         """Delete rows, given in ascending key order. Deleting a missing row is not an error."""
 
+    @abstractmethod
     def get(self, table: str, key: bytes) -> bytes | None:
         """Return a row's latest value, or None if it does not exist."""
 
+    @abstractmethod
     def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         """Return the values of these keys in the same order, with None for missing rows."""
 
+    @abstractmethod
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
 
+    @abstractmethod
     def damaged(self, reason: str) -> CorruptionError:
         """Report a row that is missing or cannot be decoded, which stops the member. Return the
         error for the caller to raise. Reads report the damage that they find themselves.
         """
 
+    @abstractmethod
     def begin_entries(self) -> None:
         """Keep the batch open until `end_entries`. Idempotent.
 
         If an entry fails, the caller skips `end_entries`, so its rows never reach the disk.
         """
 
+    @abstractmethod
     def end_entries(self, index: int, term: int) -> None:
         """Record that the entries up to `index` are fully written, allowing the batch to close."""
 
+    @abstractmethod
     def force_commit(self, done: Callable[[], None] | None = None) -> None:
         """Close the batch now, or at `end_entries` if an entry is in progress.
 
         `done` is called on the loop once all earlier writes are durable.
         """
 
+    @abstractmethod
     def blocked(self, resume: Callable[[], None]) -> bool:
         """Return whether too many rows are waiting to be stored. If so, the caller must not begin
         another entry until the backend calls `resume()`.
@@ -103,15 +119,35 @@ class Backend(Protocol):
         Always False while an entry is in progress, because the batch cannot close before it ends.
         """
 
+    @abstractmethod
     def applied(self) -> tuple[int, int]:
         """Return the (index, term) of the last `end_entries`, even across restarts, or (0, 0)."""
 
+    @abstractmethod
     def size(self) -> BackendSize: ...
 
+    @abstractmethod
     def pending_bytes(self) -> int:
         """Return the size of the writes not yet included in `size`."""
 
+    @abstractmethod
     def snapshot(self) -> ReadSnapshot:
         """Return a view of the last commit. Call `force_commit` first to include recent writes."""
 
+    @abstractmethod
+    def install(self, source: str, done: Callable[[Exception | None], None]) -> None:
+        """Replace the whole database with the file `source`, which is consumed.
+
+        The caller must not write until `done` is called. A running defragmentation finishes first.
+
+        After `done(None)`, reads and `applied()` use the new, durable database. The old batches are
+        dropped and their forced commits reported as done, since the new database supersedes them.
+        After `done(error)`, nothing has changed.
+        """
+
+    @abstractmethod
+    def free_old_generation(self) -> None:
+        """Cancel the readers that keep a replaced database on the disk."""
+
+    @abstractmethod
     def close(self) -> None: ...

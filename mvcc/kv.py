@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
-import msgspec
+from mypy_extensions import mypyc_attr
 
-from esker.protocol.kv import Event, KeyValue, SortOrder, SortTarget
-
-_EVENT_BYTES = 64
-"""An event's approximate size without keys and values: revisions, version, lease, field names."""
-
-
-def event_bytes(event: Event) -> int:
-    """Estimate an event's size in memory and in a response."""
-    kv, prev = event.kv, event.prev_kv
-    size = _EVENT_BYTES + len(kv.key) + len(kv.value)
-    return size if prev is None else size + _EVENT_BYTES + len(prev.key) + len(prev.value)
+from esker.mvcc.pairs import Pairs, StoredEvent
+from esker.protocol.kv import Event, SortOrder, SortTarget
+from esker.protocol.value import Value
 
 
 class WatchOptions(NamedTuple):
@@ -47,14 +38,15 @@ class Notice:
 
     __slots__ = ("encoded", "events", "revision", "size")
 
-    def __init__(self, revision: int, events: tuple[Event, ...], size: int) -> None:
+    def __init__(self, revision: int, events: list[StoredEvent], size: int) -> None:
         self.revision = revision
         self.events = events
         self.size = size
         self.encoded: dict[str, Any] = {}
 
 
-class WatchMessage(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class WatchMessage(Value):
     """One message on a watch stream: events, a response to a request, or progress.
 
     - `watch_id`: -1 for a rejected request or for the progress of the whole stream.
@@ -62,46 +54,65 @@ class WatchMessage(msgspec.Struct, frozen=True, gc=False):
     - `notice`: the events, or None if there are none.
     - `compact_revision`: set if the watcher was canceled by a compaction.
     - `fragment`: the events continue in the next response.
-    - `events`: always empty; the codecs encode `notice` once for all streams.
     """
 
-    events: ClassVar[Sequence[Event]] = ()
+    def __init__(
+        self,
+        watch_id: int,
+        revision: int,
+        notice: Notice | None = None,
+        *,
+        created: bool = False,
+        canceled: bool = False,
+        compact_revision: int = 0,
+        cancel_reason: str = "",
+        fragment: bool = False,
+    ) -> None:
+        self.watch_id, self.revision, self.notice = watch_id, revision, notice
+        self.created, self.canceled, self.fragment = created, canceled, fragment
+        self.compact_revision, self.cancel_reason = compact_revision, cancel_reason
 
-    watch_id: int
-    revision: int
-    notice: Notice | None = None
-    created: bool = False
-    canceled: bool = False
-    compact_revision: int = 0
-    cancel_reason: str = ""
-    fragment: bool = False
+    @property
+    def events(self) -> list[Event]:
+        """Always empty: the codecs encode `notice` once for all streams."""
+        return []
 
 
-class RangeOptions(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class RangeOptions(Value):
     """Options for a range read. A revision <= 0 means the current one, a limit <= 0 means no
     limit, and a minimum or maximum of 0 means unbounded.
     """
 
-    revision: int = 0
-    limit: int = 0
-    sort_order: int = SortOrder.NONE
-    sort_target: int = SortTarget.KEY
-    keys_only: bool = False
-    count_only: bool = False
-    min_mod_revision: int = 0
-    max_mod_revision: int = 0
-    min_create_revision: int = 0
-    max_create_revision: int = 0
+    def __init__(
+        self,
+        *,
+        revision: int = 0,
+        limit: int = 0,
+        sort_order: int = SortOrder.NONE,
+        sort_target: int = SortTarget.KEY,
+        keys_only: bool = False,
+        count_only: bool = False,
+        min_mod_revision: int = 0,
+        max_mod_revision: int = 0,
+        min_create_revision: int = 0,
+        max_create_revision: int = 0,
+    ) -> None:
+        self.revision, self.limit = revision, limit
+        self.sort_order, self.sort_target = sort_order, sort_target
+        self.keys_only, self.count_only = keys_only, count_only
+        self.min_mod_revision, self.max_mod_revision = min_mod_revision, max_mod_revision
+        self.min_create_revision = min_create_revision
+        self.max_create_revision = max_create_revision
 
 
-class RangeResult(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class RangeResult(Value):
     """The result of a range read.
 
     `revision` is the store's current revision, even for a historical read. `count` is the number of
     keys in the range, ignoring the limit and filters.
     """
 
-    kvs: Sequence[KeyValue]
-    count: int
-    more: bool
-    revision: int
+    def __init__(self, kvs: Pairs, count: int, more: bool, revision: int) -> None:
+        self.kvs, self.count, self.more, self.revision = kvs, count, more, revision

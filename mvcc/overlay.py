@@ -18,30 +18,35 @@ same dicts.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from esker.mvcc.backend import KEY
+from esker.mvcc.backend import KEY, Backend
 from esker.mvcc.errors import CorruptionError
 
 Row = tuple[bytes, bytes]
 
 
-CHANGE_BYTES = 150
+CHANGE_BYTES: Final = 150
 """The memory of a buffered change, besides its key and value."""
 
 
-class StoredRows(Protocol):
+@mypyc_attr(allow_interpreted_subclasses=True)
+class StoredRows:
     """The stored rows, as of the newest stored batch."""
 
+    @abstractmethod
     def get(self, table: str, key: bytes) -> bytes | None: ...
 
+    @abstractmethod
     def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         """Like `get`, for each key."""
 
+    @abstractmethod
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:
         """Return the rows with start <= key < end, ascending, at most `limit` (0: all)."""
 
@@ -68,7 +73,7 @@ class Batch:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class Overlay:
+class Overlay(Backend):
     """The base class of every backend, which buffers writes and serves reads. Subclasses decide
     when to close a batch, and store it.
 
@@ -172,7 +177,9 @@ class Overlay:
     def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         found = self._rows.get_many(table, keys)
         for rows in self._changes(table):
-            found = list(map(rows.get, keys, found))
+            for at, key in enumerate(keys):
+                if key in rows:
+                    found[at] = rows[key]
         return found
 
     def range(self, table: str, start: bytes, end: bytes, limit: int) -> list[Row]:

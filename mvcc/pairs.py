@@ -1,17 +1,24 @@
-"""Lists of key-value pairs that stay in their stored form until somebody looks at them.
+"""Key-value pairs and events that stay in their stored form until somebody looks at them.
 
-A row contains the protobuf message that gRPC sends (see record.py). A plain list over gRPC is
-therefore copied and never decoded. JSON, sorting and filters iterate over it, which decodes it.
+A row contains the protobuf message that gRPC sends (see record.py). A list or an event over gRPC is
+therefore copied and never decoded. Only JSON, sorting and filters decode it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import overload
+from typing import Final, overload
 
-from esker.mvcc.record import decode_put, encode_put
+from mypy_extensions import mypyc_attr
+
+from esker.mvcc.record import decode_head, decode_put, decode_tombstone, encode_put, value_bytes
+from esker.mvcc.revision import is_tombstone, main_of
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, keys_in_slice
-from esker.protocol.kv import KeyValue
+from esker.protocol.kv import Event, EventType, KeyValue
+from esker.protocol.value import Value
+
+_EVENT_BYTES: Final = 64
+"""An event's approximate size without keys and values: revisions, version, lease, field names."""
 
 
 class StoredPairs(Sequence[KeyValue]):
@@ -73,6 +80,41 @@ class StoredPairs(Sequence[KeyValue]):
 
     def __repr__(self) -> str:
         return repr(list(self))
+
+
+@mypyc_attr(acyclic=True)
+class StoredEvent(Value):
+    """One change to one key. `row` is the put record, or None for a delete. `previous` is the put
+    that it has replaced, if that was asked for.
+    """
+
+    def __init__(
+        self, key: bytes, revision: int, row: bytes | None, previous: StoredEvent | None = None
+    ) -> None:
+        self.key, self.revision, self.row, self.previous = key, revision, row, previous
+
+    @property
+    def size(self) -> int:
+        """Its approximate size in memory and in a response."""
+        size = _EVENT_BYTES + len(self.key) + (0 if self.row is None else value_bytes(self.row))
+        return size if self.previous is None else size + self.previous.size
+
+    @property
+    def kv(self) -> KeyValue:
+        if self.row is None:
+            return KeyValue(self.key, mod_revision=self.revision)
+        return decode_put(self.revision, self.row)
+
+    def decoded(self) -> Event:
+        kind = EventType.DELETE if self.row is None else EventType.PUT
+        return Event(kind, self.kv, None if self.previous is None else self.previous.kv)
+
+
+def event_of(key: bytes, row: bytes) -> StoredEvent:
+    """Return the change in a KEY row. Raises CorruptionError if it is invalid."""
+    if is_tombstone(key):
+        return StoredEvent(decode_tombstone(row), main_of(key), None)
+    return StoredEvent(decode_head(row)[3], main_of(key), row)
 
 
 Pairs = list[KeyValue] | StoredPairs

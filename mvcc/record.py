@@ -22,8 +22,8 @@ from typing import Final
 from librt.strings import BytesWriter, read_i64_be, read_u32_be, write_i64_be, write_u32_be
 
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.revision import is_tombstone, main_of
-from esker.protocol.kv import Event, EventType, KeyValue
+from esker.mvcc.revision import is_tombstone
+from esker.protocol.kv import KeyValue
 from esker.protocol.wire import append_field, append_number, write_varint
 
 _HEAD: Final = struct.Struct(">qqqBIBB")
@@ -61,7 +61,7 @@ def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
     append_number(out, 0x20, version)
     append_number(out, 0x2A, len(value))
     out[_GAP_AT] = len(out) - start - len(key)
-    return out.getvalue() + value + tail
+    return b"".join([out.getvalue(), value, tail])
 
 
 def encode_tombstone(key: bytes) -> bytes:
@@ -125,10 +125,10 @@ def join_puts(rows: list[bytes]) -> bytes:
     return out.getvalue()
 
 
-def encode_pair(kv: KeyValue) -> bytes:
-    """Return a pair as an `mvccpb.KeyValue`."""
-    row = encode_put(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
-    return row[HEAD_BYTES:]
+def value_bytes(row: bytes) -> int:
+    """Return the length of the value in a valid put."""
+    end: int = read_u32_be(row, 25)
+    return len(row) - end - row[_GAP_AT] - row[_GAP_AT + 1]
 
 
 def _invalid(kind: str, row: bytes) -> CorruptionError:
@@ -138,16 +138,3 @@ def _invalid(kind: str, row: bytes) -> CorruptionError:
 def message_of(key: bytes, row: bytes) -> bytes:
     """Return the `mvccpb.KeyValue` in a KEY row, which is what etcd stores under the same key."""
     return row if is_tombstone(key) else row[HEAD_BYTES:]
-
-
-def decode_event(key: bytes, row: bytes) -> Event:
-    """Decode a KEY row into an event, without `prev_kv`.
-
-    >>> from esker.mvcc.revision import tombstone_key
-    >>> decode_event(tombstone_key(4, 0), encode_tombstone(b"key")).type
-    <EventType.DELETE: 1>
-    """
-    main = main_of(key)
-    if is_tombstone(key):
-        return Event(EventType.DELETE, KeyValue(decode_tombstone(row), mod_revision=main))
-    return Event(EventType.PUT, decode_put(main, row))

@@ -89,7 +89,9 @@ def first_row_key(main: int) -> bytes:
     >>> row_key(4, 9) < first_row_key(5) < row_key(5, 0)
     True
     """
-    return main.to_bytes(8, signed=True)
+    out = BytesWriter()
+    write_i64_be(out, main)
+    return out.getvalue()
 
 
 def last_gap(before: Revision, keys: list[bytes]) -> int:

@@ -13,7 +13,7 @@ from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
 from esker.mvcc.kv import RangeOptions, RangeResult
-from esker.mvcc.record import decode_event
+from esker.mvcc.pairs import StoredEvent, event_of
 from esker.mvcc.restore import IndexRestore
 from esker.mvcc.revision import (
     ROW_KEY_BYTES,
@@ -21,6 +21,7 @@ from esker.mvcc.revision import (
     decode_row_key,
     first_row_key,
     last_gap,
+    main_of,
     row_key,
 )
 from esker.mvcc.schema import (
@@ -31,7 +32,6 @@ from esker.mvcc.schema import (
 )
 from esker.mvcc.state import FIRST_REV, NEVER_COMPACTED, StoreState
 from esker.mvcc.txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
-from esker.protocol.kv import Event
 
 RESTORE_ROWS: Final = 1000
 """Rows per step of restore() (about 2 ms), so that a member installing a snapshot keeps serving."""
@@ -95,21 +95,24 @@ class Store(StoreState):
         """Resolve a requested revision (<= 0: current). Raises Compacted or FutureRevision."""
         return self.view().check_revision(revision)
 
-    def with_previous(self, event: Event) -> Event:
-        """Return the event with `prev_kv` filled in.
+    def with_previous(self, event: StoredEvent) -> StoredEvent:
+        """Return the event with `previous` filled in.
 
         It stays empty if the key did not exist or the previous revision is compacted. A compacted
         row may still be stored, but members delete rows at different times and must all return the
         same result.
         """
-        kv = event.kv
-        entry = self.index.entries.get(kv.key)
-        if entry is None or kv.mod_revision <= self.compact_rev:
+        key, revision = event.key, event.revision
+        entry = self.index.entries.get(key)
+        if entry is None or revision <= self.compact_rev:
             return event
-        before = entry.at(kv.mod_revision - 1)
-        return event if before is None else Event(event.type, kv, self.read(before))
+        before = entry.at(revision - 1)
+        if before is None:
+            return event
+        previous = StoredEvent(key, main_of(before), self.read_row(before))
+        return StoredEvent(key, revision, event.row, previous)
 
-    def read_events(self, row: bytes, limit: int) -> tuple[list[Event], bytes]:
+    def read_events(self, row: bytes, limit: int) -> tuple[list[StoredEvent], bytes]:
         """Return up to `limit` (0: all) events starting at `row`, and the cursor for the next call.
 
         `row` is an earlier cursor or a `first_row_key`. The limit may cut the last transaction
@@ -119,7 +122,7 @@ class Store(StoreState):
         of its rows are intact.
         """
         rows = self.backend.range(KEY, row, first_row_key(self.current_rev + 1), limit)
-        events = [decode_event(key, value) for key, value in rows]
+        events = [event_of(key, value) for key, value in rows]
         keys = [key for key, _ in rows]
         if not limit or len(rows) < limit:
             keys.append(row_key(self.current_rev + 1, 0))  # This reveals missing rows at the end.

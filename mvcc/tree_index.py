@@ -25,7 +25,7 @@ from esker.mvcc.revision import is_tombstone
 from esker.mvcc.tombstones import Tombstones
 
 _INT64: Final = struct.Struct(">q")
-_WIDTH: Final = _INT64.size
+_WIDTH: Final = 8
 
 _UNBOUNDED: Final = b"\x00"
 _REVISION_MAX: Final = 2**63 - 1
@@ -70,11 +70,12 @@ class Journal:
     million integers would move 80 MB for every slice of a compaction.
     """
 
-    __slots__ = ("_entries", "_kept", "_mains")
+    __slots__ = ("_add_entry", "_entries", "_kept", "_mains")
 
     def __init__(self) -> None:
         self._mains = bytearray()
         self._entries: deque[KeyIndex] = deque()
+        self._add_entry = self._entries.append
         self._kept: list[tuple[int, KeyIndex]] = []
 
     def __len__(self) -> int:
@@ -93,8 +94,8 @@ class Journal:
 
     def note(self, main: int, entry: KeyIndex) -> None:
         """Record a change. `main` must not decrease between calls."""
-        self._mains += _INT64.pack(main)
-        self._entries.append(entry)
+        self._mains += main.to_bytes(_WIDTH, "big")
+        self._add_entry(entry)
 
     def keep(self, main: int, entry: KeyIndex) -> None:
         """Defer a visit to the next compaction."""

@@ -22,13 +22,13 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.kv import RangeOptions, RangeResult
-from esker.mvcc.pairs import Pairs, StoredPairs, bytes_of
+from esker.mvcc.pairs import Pairs, StoredEvent, StoredPairs, bytes_of
 from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import main_of, row_key, tombstone_key
 from esker.mvcc.state import StoreState
 from esker.mvcc.steps import PAIR_BYTES, SLICE_BYTES, Steps, T, Work, finish, keys_in_slice
 from esker.mvcc.tree_index import Span
-from esker.protocol.kv import Event, EventType, KeyValue, SortOrder, SortTarget
+from esker.protocol.kv import KeyValue, SortOrder, SortTarget
 
 SORT_KEYS: Final = 5000
 """Keys sorted per step (about 2 ms). Longer lists are sorted in runs and then merged."""
@@ -236,25 +236,26 @@ class WriteTxn(ReadTxn):
     rollback, so the caller must validate each operation first.
 
     `revision` is the store's revision until the first change and one higher after it. All changes
-    use it as their main, and `end` makes it the store's current revision.
+    use it as their main, and `end` makes it the store's current revision. `changes` has them in
+    order, without the previous values.
     """
 
-    __slots__ = ("_changes", "_end", "_main", "lease_changes")
+    __slots__ = ("_end", "_main", "changes", "lease_changes")
 
     def __init__(self, store: StoreState, end: Callable[[WriteTxn], None]) -> None:
         super().__init__(store, store.current_rev)
         self._main = store.current_rev + 1
         self._end = end
-        self._changes: list[tuple[bytes, bytes, int, int, int, int]] = []
+        self.changes: list[StoredEvent] = []
         self.lease_changes: list[LeaseChange] = []
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> None:
         """Write one key. A lease of 0 detaches it from its lease."""
-        main, sub, store = self._main, len(self._changes), self._store
+        main, sub, store = self._main, len(self.changes), self._store
         entry = store.index.put(key, main, sub)
-        change = (entry.key, value, entry.created, main, entry.version, lease)
-        store.backend.put(KEY, row_key(main, sub), encode_put(*change))
-        self._changes.append(change)
+        row = encode_put(key, value, entry.created, main, entry.version, lease)
+        store.backend.put(KEY, row_key(main, sub), row)
+        self.changes.append(StoredEvent(entry.key, main, row))
         self.revision = main
         if lease or store.leases:
             self._move_lease(entry.key, lease)
@@ -289,33 +290,16 @@ class WriteTxn(ReadTxn):
         self._delete(self._store.index.entries_of(keys))
 
     def _delete(self, entries: list[KeyIndex]) -> None:
-        store, main, changes = self._store, self._main, self._changes
+        store, main, changes = self._store, self._main, self.changes
         for entry in entries:
             sub = len(changes)
             store.index.tombstone(entry, main, sub)
             store.backend.put(KEY, tombstone_key(main, sub), encode_tombstone(entry.key))
-            changes.append((entry.key, b"", 0, main, 0, 0))
+            changes.append(StoredEvent(entry.key, main, None))
             if store.leases:
                 self._move_lease(entry.key, 0)
         if entries:
             self.revision = main
-
-    @property
-    def count(self) -> int:
-        """The number of changes so far."""
-        return len(self._changes)
-
-    def changes(self) -> list[Event]:
-        """Return the changes so far, in order, without the previous values."""
-        return [
-            Event(EventType.PUT if kv.version else EventType.DELETE, kv)
-            for kv in [KeyValue(*fields) for fields in self._changes]
-        ]
-
-    def changed_keys(self) -> Iterator[bytes]:
-        """Return just the keys of `changes`, which is much faster."""
-        for fields in self._changes:
-            yield fields[0]
 
     def end(self) -> int:
         """End the transaction and return the store's revision, one higher if anything changed."""

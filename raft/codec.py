@@ -13,11 +13,13 @@ import msgspec
 
 from esker.raft.core.errors import StepRejected
 from esker.raft.core.message import Message
-from esker.raft.core.types import Entry, HardState, Snapshot
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import Entry, Snapshot
 
 _encoder = msgspec.msgpack.Encoder()
-_message_decoder: Final = msgspec.msgpack.Decoder(Message)
+_decode_message: Final = msgspec.msgpack.Decoder(Message).decode
 _hard_state: Final = struct.Struct("<QQQ")
+_pack_hard_state: Final = _hard_state.pack
 
 encode_message: Final = _encoder.encode
 encode_entries: Final = _encoder.encode
@@ -32,14 +34,14 @@ decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
 def decode_message(data: bytes | memoryview) -> Message:
     """Raises StepRejected if `data` is malformed. The core checks the meaning later."""
     try:
-        return _message_decoder.decode(data)
+        return _decode_message(data)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors.
         raise StepRejected(f"malformed message: {error}") from error
 
 
 def encode_hard_state(state: HardState) -> bytes:
     """Encode a hard state as 24 bytes: term, vote, commit, little-endian."""
-    return _hard_state.pack(*state)
+    return _pack_hard_state(state.term, state.vote, state.commit)
 
 
 def decode_hard_state(data: bytes | memoryview) -> HardState:

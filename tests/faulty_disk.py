@@ -13,6 +13,8 @@ import os
 from collections.abc import Callable
 from random import Random
 
+from esker.raft.wal.disk import DiskFile
+
 SECTOR = 512
 
 
@@ -322,7 +324,7 @@ class FaultyLock:
         self._directory.locked = False
 
 
-class FaultyFile:
+class FaultyFile(DiskFile):
     """Implements `raft.wal.disk.DiskFile`."""
 
     def __init__(self, disk: FaultyDisk, file: _File) -> None:

@@ -13,10 +13,10 @@ from itertools import islice
 from sortedcontainers import SortedDict
 
 from esker.mvcc.backend import KEY, BackendSize
-from esker.mvcc.overlay import Batch, Overlay, Row
+from esker.mvcc.overlay import Batch, Overlay, Row, StoredRows
 
 
-class MemoryRows:
+class MemoryRows(StoredRows):
     """The committed rows of all tables. `bytes` is the total size of the keys and values.
 
     Implements StoredRows for the overlay and ReadSnapshot (`mvcc/backend.py`) for everything else.

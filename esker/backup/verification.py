@@ -55,7 +55,8 @@ from esker.backup.rebuild import (
 from esker.client import BlockingClient, Compacted, Error, LoginRequired, rpcs
 from esker.mvcc.backend import KEY
 from esker.mvcc.lmdb.files import read_file
-from esker.mvcc.record import decode_event, message_of
+from esker.mvcc.pairs import event_of
+from esker.mvcc.record import message_of
 from esker.node.files.bootstrap import Directories
 from esker.node.files.restore import GENERATION, RestoreError, restore_snapshot
 from esker.node.files.verification import verify_member
@@ -351,7 +352,7 @@ def _restore(
                 raise BackupError(f"a member would not start on {point}: {verdict.detail}")
         with read_file(os.path.join(directories.backend, GENERATION, "data.mdb")) as database:
             rows = (
-                (position, decode_event(position, row).kv.key, message_of(position, row))
+                (position, event_of(position, row).key, message_of(position, row))
                 for position, row in database.rows(KEY)
             )
             keys = live_digests(spool, rows)

@@ -32,7 +32,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from esker.mvcc.backend import BackendSize
 from esker.mvcc.errors import BackendFailed, CorruptionError, MvccError
@@ -45,17 +45,17 @@ from esker.mvcc.lmdb.view import Copy, Readers, View
 from esker.mvcc.lmdb.writer import CommitStats, Reports, Writer
 from esker.mvcc.overlay import Batch, Overlay
 
-CLOSED_MAX = 2
+CLOSED_MAX: Final = 2
 """Closed batches allowed to queue before apply pauses. Two keep the writer busy."""
-OVERLAY_BYTES_MAX = 64 << 20
+OVERLAY_BYTES_MAX: Final = 64 << 20
 """Buffered bytes allowed before apply pauses. This also holds during a defragmentation."""
-OVERLAY_OPS_MAX = 500_000
+OVERLAY_OPS_MAX: Final = 500_000
 """Buffered changes allowed. This bounds small and deleted rows."""
-IDLE_SECONDS = 1.0
+IDLE_SECONDS: Final = 1.0
 """Sync the last commit after this long without another. Normally the next commit syncs it, so
 without traffic it would never become durable.
 """
-FREE_ROWS = 20_000
+FREE_ROWS: Final = 20_000
 """Rows freed per loop iteration (about 2 ms)."""
 
 
@@ -67,7 +67,7 @@ class BatchLimits(NamedTuple):
     bytes: int = 4 << 20
 
 
-DEFAULT_LIMITS = BatchLimits()
+DEFAULT_LIMITS: Final = BatchLimits()
 
 
 class BackendInfo(NamedTuple):
@@ -116,8 +116,6 @@ class LmdbBackend(Overlay):
     - `_resume` is pending only while the batches are overfull or a rebuild is running.
     """
 
-    _rows: CommittedRows
-
     def __init__(
         self,
         path: str | os.PathLike[str],
@@ -150,7 +148,8 @@ class LmdbBackend(Overlay):
         self._resume: Callable[[], None] | None = None
         self._failure: Exception | None = None
         self._ended = False
-        super().__init__(CommittedRows(generation, self._read_failed), generation.applied())
+        self._stored_rows = CommittedRows(generation, self._read_failed)
+        super().__init__(self._stored_rows, generation.applied())
         self._record_commit(_last_commit(generation))
         self._writer = Writer(
             generations,
@@ -179,9 +178,6 @@ class LmdbBackend(Overlay):
         The member calls this at least every 100 ms.
         """
         self._limit_readers()
-        # If another process is killed while reading the database, LMDB keeps its pages pinned and
-        # the file grows with every commit. Clearing stale readers takes 10 us.
-        self._rows.generation.env.reader_check()
         self._close_if_due()
         idle = len(self._batches) == 1 and self._clock() - self._committed_at >= IDLE_SECONDS
         if idle and self._commit.durable_index < self._commit.applied_index:
@@ -192,7 +188,7 @@ class LmdbBackend(Overlay):
             return
         # A batch closed during an install would be written into the installed database.
         installing = any(rebuild.source for rebuild in self._rebuilds)
-        if not (self._in_entry or installing or self._failure or self._ended):
+        if not (self._in_entry or installing or self._failure is not None or self._ended):
             self._writer.submit(self._close_batch())
 
     def _is_due(self) -> bool:
@@ -240,26 +236,22 @@ class LmdbBackend(Overlay):
 
     # State
 
-    @property
-    def durable_index(self) -> int:
-        return self._commit.durable_index
-
     def size(self) -> BackendSize:
         return self._size
 
     def room(self) -> int:
         """Return the bytes by which the file can still grow, on its disk and in its map."""
-        generation = self._rows.generation
+        generation = self._stored_rows.generation
         in_map: int = generation.env.info()["map_size"] - self._size.size
         return min(in_map, free_bytes(os.path.dirname(generation.directory)))
 
     def info(self) -> BackendInfo:
         return BackendInfo(
-            generation=self._rows.generation.number,
+            generation=self._stored_rows.generation.number,
             waiting_batches=len(self._batches) - 1,
             rebuilding=self._rebuilds[0].name if self._rebuilds else "",
             readers=len(self._readers),
-            path=self._rows.generation.path,
+            path=self._stored_rows.generation.path,
         )
 
     def check_invariants(self) -> None:
@@ -290,11 +282,11 @@ class LmdbBackend(Overlay):
         return copy
 
     def _limit_readers(self) -> None:
-        self._readers.limit(self._rows.generation.number, self._size, self.room)
+        if len(self._readers):
+            self._readers.limit(self._stored_rows.generation.number, self._size, self.room)
 
     def free_old_generation(self) -> None:
-        """Cancel the readers that keep a replaced generation on the disk."""
-        self._readers.cancel_replaced(self._rows.generation.number)
+        self._readers.cancel_replaced(self._stored_rows.generation.number)
 
     # New generations
 
@@ -306,16 +298,8 @@ class LmdbBackend(Overlay):
         """
         self._rebuild(Rebuild("defrag", "", done))
 
-    def install(self, source: str | os.PathLike[str], done: Outcome) -> None:
-        """Replace the whole database with the file `source`, which is consumed.
-
-        The caller must not write until `done` is called. A running defragmentation finishes first.
-
-        After `done(None)`, reads and `applied()` use the new, durable database. The old batches are
-        dropped and their forced commits reported as done, since the new database supersedes them.
-        After `done(error)`, nothing has changed.
-        """
-        self._rebuild(Rebuild("install", os.fspath(source), done))
+    def install(self, source: str, done: Outcome) -> None:
+        self._rebuild(Rebuild("install", source, done))
 
     def _rebuild(self, rebuild: Rebuild) -> None:
         if self._rebuilds and not rebuild.source:
@@ -327,7 +311,9 @@ class LmdbBackend(Overlay):
             self._rebuilds.append(rebuild)
             self._writer.submit(rebuild)
             return
-        self._post(partial(rebuild.done, BackendFailed(self._rows.generation.directory, reason)))
+        self._post(
+            partial(rebuild.done, BackendFailed(self._stored_rows.generation.directory, reason))
+        )
 
     def close(self) -> None:
         """Write and sync all complete entries and stop the writer. Blocks, and calls no callbacks.
@@ -341,11 +327,11 @@ class LmdbBackend(Overlay):
         self._close_if_due()
         self._ended = True
         self._readers.close()
-        self._rows.close()
+        self._stored_rows.close()
         self._writer.stop()  # A rebuild that is still running needs the loop's reader.
-        self._readers.release(self._rows.generation)
+        self._readers.release(self._stored_rows.generation)
         newest = self._writer.generation
-        if newest is not self._rows.generation:
+        if newest is not self._stored_rows.generation:
             newest.release()
         if newest.retire():
             newest.env.close()
@@ -359,8 +345,8 @@ class LmdbBackend(Overlay):
         self._writer.submit(ScrubStep(done))
 
     def damaged(self, reason: str) -> CorruptionError:
-        error = CorruptionError(reason, self._rows.generation.path)
-        self._read_failed(error, self._rows.generation)
+        error = CorruptionError(reason, self._stored_rows.generation.path)
+        self._read_failed(error, self._stored_rows.generation)
         return error
 
     def _read_failed(self, error: Exception, generation: Generation) -> MvccError:
@@ -388,12 +374,15 @@ class LmdbBackend(Overlay):
             self._fail(error)
 
     def _record_commit(self, commit: CommitStats) -> None:
-        self._commit = commit
+        self._commit, self.durable_index = commit, commit.durable_index
         self._size = BackendSize(commit.size, commit.in_use)
         self._committed_at = self._clock()
 
     def _committed(self, commit: CommitStats) -> None:
-        self._rows.renew()
+        self._stored_rows.renew()
+        # If another process is killed while reading the database, LMDB keeps its pages pinned and
+        # the file grows with every commit.
+        self._stored_rows.generation.env.reader_check()
         stored = self._stored(commit.batches)
         self._record_commit(commit)
         self._limit_readers()
@@ -405,9 +394,10 @@ class LmdbBackend(Overlay):
 
     def _switched(self, generation: Generation, rebuild: Rebuild) -> None:
         assert self._rebuilds[0] is rebuild, "rebuilds are reported in their order"
-        old, superseded = self._rows, self._batches
+        old, superseded = self._stored_rows, self._batches
         old.close()
         rows, commit = CommittedRows(generation, self._read_failed), _last_commit(generation)
+        self._stored_rows = rows
         if rebuild.source:
             assert len(superseded) == 1, "a batch was closed during an install"
             self._replace_rows(rows, generation.applied())

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from esker.mvcc.backend import Backend
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import current_file
 from esker.mvcc.overlay import Row
 
 
-class Excerpt:
-    """A verified copy of `tables`, in memory. Its methods are those of `Backend`, for reading."""
+class Excerpt(Backend):
+    """A verified copy of `tables`, in memory. It has only the methods for reading."""
 
     def __init__(self, path: str, *, tables: Iterable[str]) -> None:
         """Read from the backend's directory `path`. Blocks on the disk.

@@ -88,7 +88,7 @@ class OpenReaders:
         `number` and `size` are those of the current generation. `room()` returns the bytes by which
         it can still grow, and readers may waste half as many.
         """
-        affordable = room() // 2 if self._readers else 0
+        affordable = room() // 2
         for reader in self:
             if reason := reader.expired or _objection(reader, number, size, affordable):
                 reader.cancel(reason)

@@ -11,13 +11,13 @@ import lmdb
 from esker.mvcc.errors import CorruptionError, MvccError
 from esker.mvcc.lmdb.checksums import unseal, unseal_all
 from esker.mvcc.lmdb.generations import Generation
-from esker.mvcc.overlay import Row
+from esker.mvcc.overlay import Row, StoredRows
 
 Failed = Callable[[Exception, Generation], MvccError]
 """Reports an error from reading a generation, and returns the one to raise."""
 
 
-class CommittedRows:
+class CommittedRows(StoredRows):
     """The stored rows, read through one LMDB transaction that the loop renews after each commit.
 
     The caller must have acquired `generation`, so that it is not closed while being read.
@@ -26,19 +26,24 @@ class CommittedRows:
     def __init__(self, generation: Generation, failed: Failed) -> None:
         self._failed = failed
         self.generation = generation
-        self._txn = generation.env.begin()
+        self._tables = dict(generation.tables)
+        self._begin()
+
+    def _begin(self) -> None:
+        self._txn = self.generation.env.begin()
+        self._get = self._txn.get
 
     def renew(self) -> None:
         """Switch to the latest commit."""
         self._txn.abort()
-        self._txn = self.generation.env.begin()
+        self._begin()
 
     def close(self) -> None:
         self._txn.abort()
 
     def get(self, table: str, key: bytes) -> bytes | None:
         try:
-            stored = self._txn.get(key, None, self.generation.tables[table])
+            stored = self._get(key, None, self._tables[table])
             return None if stored is None else unseal(table, key, stored)
         except (lmdb.Error, CorruptionError) as error:
             raise self._failed(error, self.generation) from error
@@ -46,7 +51,7 @@ class CommittedRows:
     def get_many(self, table: str, keys: list[bytes]) -> list[bytes | None]:
         try:
             # For keys in random order, a cursor's `getmulti` takes twice as long.
-            get, handle = self._txn.get, self.generation.tables[table]
+            get, handle = self._get, self._tables[table]
             found: list[bytes | None] = []
             for key in keys:
                 stored = get(key, None, handle)

@@ -11,16 +11,14 @@ and watchers that receive the same events share one notice:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import deque
-from collections.abc import Iterable
 from typing import Final
 
-from esker.mvcc.kv import Notice, event_bytes
+from esker.mvcc.kv import Notice
+from esker.mvcc.pairs import StoredEvent
 from esker.mvcc.revision import first_row_key
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits, Watcher
 from esker.mvcc.watch.watcher_group import WatchedRange, WatcherGroup
-from esker.protocol.kv import Event, EventType
 
 _FIRST_ROWS: Final = 4
 """Rows in the first read of history. At up to 1.5 MiB per row, that is at most 6 MiB."""
@@ -33,10 +31,9 @@ class EventBatch:
       min_rev > current revision.
     - `_events`: the events that match at least one watcher. `_matched`: each watched range's
       positions in `_events`. Both may include the start of a partly read transaction at `end`.
-    - `_sizes`: each event's size, excluding its previous value.
-    - `_prev_kv_ranges`: the matched ranges that have a `prev_kv` watcher. `_unread`: the positions
-      of their events whose previous values are still to be read.
-    - `_complete`: by position, the event with its previous value, and their combined size.
+    - `_prev_kv_ranges`: the matched ranges that have a `prev_kv` watcher. `_incomplete`: the
+      positions of their events. The previous values of the first `_read` of those have been read.
+    - `_complete`: by position, the event with its previous value.
     - `_shares`: the notices by range and by what a watcher wants of it. Most watchers want the same
       as the one before, `_last_share`.
     - `_recipients`: matching watchers that `next_recipients` has yet to return; None before its
@@ -49,12 +46,12 @@ class EventBatch:
         self._store = store
         self._limits = limits
         self._row = first_row_key(start)
-        self._events: list[Event] = []
-        self._sizes: list[int] = []
+        self._events: list[StoredEvent] = []
         self._matched: dict[WatchedRange, list[int]] = {}
         self._prev_kv_ranges: set[WatchedRange] = set()
-        self._unread: deque[int] = deque()
-        self._complete: dict[int, tuple[Event, int]] = {}
+        self._incomplete: list[int] = []
+        self._read = 0
+        self._complete: dict[int, StoredEvent] = {}
         self._shares: dict[tuple[WatchedRange, int], Notice | None] = {}
         self._last_range: WatchedRange | None = None
         self._last_wish = 0
@@ -62,15 +59,14 @@ class EventBatch:
         self._notices: dict[tuple[bool, tuple[int, ...]], Notice] = {}
         self._recipients: list[tuple[WatchedRange, Watcher]] | None = None
 
-    def add(self, events: Iterable[Event]) -> int:
+    def add(self, events: list[StoredEvent]) -> int:
         """Match the next events in order. Return the number of (event, range) matches."""
         found, matched, pairs = self._events, self._matched, 0
         for event in events:
-            ranges = self.group.find(event.kv.key)
+            ranges = self.group.find(event.key)
             if ranges:
                 position = len(found)
                 found.append(event)
-                self._sizes.append(event_bytes(event))
                 pairs += len(ranges)
                 for watched in ranges:
                     if watched not in matched:
@@ -78,8 +74,8 @@ class EventBatch:
                         if any(watcher.prev_kv for watcher in watched.watchers.values()):
                             self._prev_kv_ranges.add(watched)
                     matched[watched].append(position)
-                if not self._prev_kv_ranges.isdisjoint(ranges):
-                    self._unread.append(position)
+                if any(watched in self._prev_kv_ranges for watched in ranges):
+                    self._incomplete.append(position)
         return pairs
 
     def read(self) -> bool:
@@ -104,9 +100,9 @@ class EventBatch:
             if len(events) < count:
                 self.end = store.current_rev + 1
                 return
-            self.end = events[-1].kv.mod_revision
+            self.end = events[-1].revision
             rows += count
-            size += sum(map(event_bytes, events))
+            size += sum(event.size for event in events)
             count *= 2
 
     def read_previous(self) -> bool:
@@ -119,19 +115,21 @@ class EventBatch:
         for _ in range(limits.slice_rows):
             if self._all_read() or size >= limits.slice_bytes:
                 break
-            event, event_size = self._with_previous(self._unread.popleft())
-            size += event_size
+            event = self._with_previous(self._incomplete[self._read])
+            self._read += 1
+            size += event.size
             if size >= limits.slice_bytes:
-                self.end = event.kv.mod_revision + 1
+                self.end = event.revision + 1
         return self._all_read()
 
     def _all_read(self) -> bool:
-        return not self._unread or self._revision(self._unread[0]) >= self.end
+        positions = self._incomplete
+        return self._read == len(positions) or self._revision(positions[self._read]) >= self.end
 
     @property
     def watchers(self) -> int:
         """The number of watchers that match at least one event."""
-        return sum([len(watched.watchers) for watched in self._matched])
+        return sum(len(watched.watchers) for watched in self._matched)
 
     def next_recipients(self) -> list[tuple[WatchedRange, Watcher]]:
         """Return the next `slice_watchers` matching watchers and their ranges, fewer at the end."""
@@ -154,40 +152,30 @@ class EventBatch:
 
     def _new_share(self, watched: WatchedRange, start: int, watcher: Watcher) -> Notice | None:
         events, end = self._events, self.end
-        wanted = tuple(self._matched.get(watched, ()))
+        wanted = self._matched.get(watched) or []
         if start > self.start:
             wanted = wanted[bisect_left(wanted, start, key=self._revision) :]
         if wanted and self._revision(wanted[-1]) >= end:
             wanted = wanted[: bisect_left(wanted, end, key=self._revision)]
         if watcher.no_put:
-            wanted = tuple(
-                [position for position in wanted if events[position].type != EventType.PUT]
-            )
+            wanted = [position for position in wanted if events[position].row is None]
         if watcher.no_delete:
-            wanted = tuple(
-                [position for position in wanted if events[position].type != EventType.DELETE]
-            )
+            wanted = [position for position in wanted if events[position].row is not None]
         if not wanted:
             return None
-        notice_key = watcher.prev_kv, wanted
+        notice_key = watcher.prev_kv, tuple(wanted)
         notice = self._notices.get(notice_key)
         if notice is None:
-            if watcher.prev_kv:
-                complete = [self._with_previous(position) for position in wanted]
-                chosen = tuple([event for event, _ in complete])
-                size = sum([event_size for _, event_size in complete])
-            else:
-                chosen = tuple([events[position] for position in wanted])
-                size = sum([self._sizes[position] for position in wanted])
+            chosen = [self._with_previous(at) if watcher.prev_kv else events[at] for at in wanted]
+            size = sum(event.size for event in chosen)
             notice = self._notices[notice_key] = Notice(self._store.current_rev, chosen, size)
         return notice
 
-    def _with_previous(self, position: int) -> tuple[Event, int]:
+    def _with_previous(self, position: int) -> StoredEvent:
         complete = self._complete.get(position)
         if complete is None:
-            event = self._store.with_previous(self._events[position])
-            complete = self._complete[position] = event, event_bytes(event)
+            complete = self._complete[position] = self._store.with_previous(self._events[position])
         return complete
 
     def _revision(self, position: int) -> int:
-        return self._events[position].kv.mod_revision
+        return self._events[position].revision

@@ -68,8 +68,9 @@ class RangeTree(Generic[Item]):
         self._root: _Node[Item] | None = None
         self._weight = 1
 
-    def __bool__(self) -> bool:
-        return self._root is not None
+    @property
+    def is_empty(self) -> bool:
+        return self._root is None
 
     def add(self, start: bytes, end: bytes | None, item: Item) -> None:
         self._weight = (self._weight * _STEP + _ADD) & _MASK

@@ -86,7 +86,9 @@ class WatchStream:
     def reject(self, reason: str) -> None:
         """Reject a create request with a response that is both `created` and `canceled`."""
         revision = self._watches.store.current_rev
-        self._queue.push(WatchMessage(-1, revision, None, True, True, 0, reason))
+        self._queue.push(
+            WatchMessage(-1, revision, created=True, canceled=True, cancel_reason=reason)
+        )
 
     def _rejection_reason(self, options: WatchOptions) -> str:
         if options.start_rev < 0:

@@ -25,8 +25,6 @@ from collections.abc import Callable
 from itertools import islice
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from esker.mvcc.kv import WatchMessage, WatchOptions
 from esker.mvcc.store import Store
 from esker.mvcc.txn import WriteTxn
@@ -65,7 +63,7 @@ class WatchableStore:
     ) -> None:
         self.store = store
         self.limits = limits or Limits()
-        self._on_behind = on_behind
+        self._on_behind, self._on_room = on_behind, self.resume
         self._queues: dict[ResponseQueue, None] = {}
         self._synced = WatcherGroup()
         self._unsynced = UnsyncedWatchers(self.limits)
@@ -265,16 +263,16 @@ class WatchableStore:
     def _write_ended(self, txn: WriteTxn) -> None:
         """Deliver a write's events. The store calls this once the write's revision is current."""
         revision = txn.revision
-        if not self._synced:
+        if not self.watched:
             self._synced_rev = revision
             return
-        if self._synced_rev < revision - 1 or txn.count > self.limits.slice_rows:
+        if self._synced_rev < revision - 1 or len(txn.changes) > self.limits.slice_rows:
             self._request_catch_up()
             return
         batch = None
-        if any(map(self._synced.find, txn.changed_keys())):
+        if any(self._synced.find(change.key) for change in txn.changes):
             batch = EventBatch(self.store, self._synced, revision, self.limits)
-            batch.add(txn.changes())
+            batch.add(txn.changes)
             batch.end = revision + 1
             if batch.watchers > self.limits.slice_watchers or not batch.read_previous():
                 self._request_catch_up()
@@ -288,9 +286,9 @@ class WatchableStore:
 
         A watcher whose queue cannot take its events stops being synced.
         """
-        recipients, synced, end = batch.next_recipients(), State.SYNCED, batch.end
+        recipients, end = batch.next_recipients(), batch.end
         for watched, watcher in recipients:
-            if watcher.state != synced:
+            if watcher.state is not State.SYNCED:
                 continue  # It ended after the delivery began.
             reached = self._enqueue(watcher, watched, batch)
             if reached < end:
@@ -308,12 +306,10 @@ class WatchableStore:
         if notice is None:
             return end
         queue, watch_id = watcher.queue, watcher.watch_id
-        if not queue.admit(notice, self.resume):
+        if not queue.admit(notice, self._on_room):
             return max(watcher.min_rev, batch.start)
-        response = WatchMessage(watch_id, notice.revision, notice)
-        if watcher.fragment and notice.size > self.limits.fragment_bytes:
-            response = replace(response, fragment=True)
-        queue.push(response)
+        fragment = watcher.fragment and notice.size > self.limits.fragment_bytes
+        queue.push(WatchMessage(watch_id, notice.revision, notice, fragment=fragment))
         watcher.quiet = False
         self._events_total += len(notice.events)
         return end
@@ -357,7 +353,8 @@ class WatchableStore:
             if watcher.queue.full:
                 self._place(watcher, watcher.min_rev)
             else:
-                self.end(watcher, WatchMessage(watcher.watch_id, 0, None, False, True, compacted))
+                last = WatchMessage(watcher.watch_id, 0, canceled=True, compact_revision=compacted)
+                self.end(watcher, last)
 
     def check_invariants(self) -> None:
         self._synced.check_invariants()

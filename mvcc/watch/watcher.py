@@ -10,19 +10,19 @@ wait for it to drain and then replay what they missed from history.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from enum import IntEnum
-from operator import attrgetter
-from typing import Final, Protocol
+from functools import partial
+from typing import Final
 
-from msgspec.structs import replace
+from mypy_extensions import mypyc_attr
 
-from esker.mvcc.kv import Notice, WatchMessage, WatchOptions, event_bytes
-from esker.protocol.kv import Event
+from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
+from esker.mvcc.pairs import StoredEvent
 
 _FIRST_KEY: Final = b"\x00"
-_is_fragment: Final = attrgetter("fragment")
 
 _WATCHER_BYTES: Final = 1024
 _RESPONSE_BYTES: Final = 128
@@ -31,19 +31,23 @@ UNMETERED_BYTES: Final = 2048
 """A queue up to this size is not reported to its meter. Most queues hold one small event."""
 
 
-class Meter(Protocol):
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Meter:
     """Accounts for the memory of one stream, and can make its events wait."""
 
-    @property
-    def charge(self) -> Callable[[int], None]:
-        """Adds the memory of a watcher, or gives it back if the argument is negative."""
+    @abstractmethod
+    def charge(self, size: int) -> None:
+        """Add the memory of a watcher, or give it back if `size` is negative."""
 
+    @abstractmethod
     def resize(self, size: int) -> None:
         """Record the size of the queue, and cancel `wait`."""
 
+    @abstractmethod
     def try_resize(self, size: int) -> bool:
         """Return whether the queue may grow to `size`, and record that size if so."""
 
+    @abstractmethod
     def wait(self, size: int, granted: Callable[[], None]) -> None:
         """Reserve `size` bytes when they become available, then call `granted`."""
 
@@ -195,7 +199,7 @@ class ResponseQueue:
     def oldest_revisions(self) -> dict[int, int]:
         """Return the revision of each watcher's first queued event, by watch ID."""
         return {
-            each.watch_id: each.notice.events[0].kv.mod_revision
+            each.watch_id: each.notice.events[0].revision
             for each in reversed(self._responses)
             if each.notice is not None and each.notice.events
         }
@@ -232,13 +236,12 @@ class ResponseQueue:
             return True
         self.full = True
         if not self._responses:
-
-            def granted() -> None:
-                self.full = False
-                resume(self)
-
-            self.meter.wait(size, granted)
+            self.meter.wait(size, partial(self._granted, resume))
         return False
+
+    def _granted(self, resume: Callable[[ResponseQueue], None]) -> None:
+        self.full = False
+        resume(self)
 
     def _report_size(self) -> None:
         size = self._bytes + _RESPONSE_BYTES * len(self._responses)
@@ -266,7 +269,7 @@ class ResponseQueue:
         """
         taken, size, whole = self._responses, self._bytes, 0
         few = size < self._limits.slice_bytes and len(taken) <= self._limits.slice_watchers
-        if few and not any(map(_is_fragment, taken)):
+        if few and not any(each.fragment for each in taken):
             self._responses, self._bytes, self.full = [], 0, False
             if self._metered:
                 self._report_size()
@@ -312,10 +315,10 @@ class ResponseQueue:
         """Return the next fragment of a notice, with at least one event."""
         notice = response.notice
         assert notice is not None, response
-        events: list[Event] = []
+        events: list[StoredEvent] = []
         size = 0
         for event in notice.events[self._sent : self._sent + self._limits.slice_rows]:
-            event_size = event_bytes(event)
+            event_size = event.size
             if events and size + event_size > self._limits.fragment_bytes:
                 break
             events.append(event)
@@ -324,7 +327,8 @@ class ResponseQueue:
         more = self._sent < len(notice.events)
         if not more:
             self._sent = 0
-        return replace(response, notice=Notice(notice.revision, tuple(events), size), fragment=more)
+        part = Notice(notice.revision, events, size)
+        return WatchMessage(response.watch_id, response.revision, part, fragment=more)
 
     def _keep(self, responses: list[WatchMessage]) -> None:
         notices = [response.notice for response in responses if response.notice is not None]

@@ -94,7 +94,7 @@ class WatcherGroup:
             watched = prefixes.get(key[:length])
             if watched is not None:
                 found.append(watched)
-        if self._ranges:
+        if not self._ranges.is_empty:
             found += self._ranges.find(key)
         return found
 

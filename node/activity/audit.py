@@ -15,11 +15,11 @@ import msgspec
 from esker.node.activity.call_log import (
     Call,
     Fields,
-    Unchanged,
     administrative_fields,
     error_text,
     is_administrative,
 )
+from esker.node.apply.responses import Unchanged
 from esker.node.traffic.keys import operations
 from esker.protocol import errors
 from esker.protocol import messages as m

@@ -10,9 +10,10 @@ import logging
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import Any, Final
 
 from esker.node.config.settings import NodeConfig
+from esker.node.runtime.callbacks import TimedDone
 from esker.node.runtime.memory import Account
 from esker.node.traffic.keys import main_operation, operations, printable
 from esker.objects.units import human_duration
@@ -34,7 +35,7 @@ slow requests nor rejected attempts can push a successful administrative call ou
 _WAIT_BY_DESIGN = frozenset(
     ("Lock/Lock", "Election/Campaign", "Maintenance/Top", "Maintenance/Space")
 )
-_DELETING = frozenset(("KV/DeleteRange", "KV/Txn"))
+_DELETING: Final = frozenset(("KV/DeleteRange", "KV/Txn"))
 _ARGUMENTS = frozenset(
     (
         *("action", "alarm", "ID", "isLearner", "key", "max_bytes", "max_keys", "memberID", "name"),
@@ -49,32 +50,24 @@ _PASSWORD = re.compile("//.*@", re.DOTALL)
 Fields = dict[str, object]
 
 
-class Call(Protocol):
+class Call(TimedDone):
     """A unary call or a stream.
 
     - `user`: the authenticated user, or else the name in the client's certificate, or "".
     - `request`: None if it could not be decoded. `size` is its length as it was sent.
     - `arrived`, `began`: when the member received it, and when its handler was called.
-    - `proposed`, `executing`: see `node.runtime.callbacks.TimedDone`.
     """
 
-    method: str
-    account: Account
-    user: str
-    request: Any
-    size: int
-    arrived: float
-    began: float
-    proposed: float | None
-    executing: float | None
+    def __init__(self, method: str, account: Account, arrived: float) -> None:
+        super().__init__()
+        self.method, self.account, self.user = method, account, ""
+        self.request: Any = None
+        self.size = 0
+        self.arrived = self.began = arrived
 
 
 class Abandoned(Exception):
     """Stands for the result of a call whose client has disconnected or run out of time."""
-
-
-class Unchanged(m.RevisionResponse, gc=False):
-    """The response to a release of a claim that was already gone. Clients cannot tell."""
 
 
 class CallLog:
@@ -211,7 +204,7 @@ def _deleted_ranges(request: Any, result: object) -> list[tuple[m.DeleteRangeReq
         for position, op in enumerate(branch):
             if inner := op.request_delete_range or op.request_txn:
                 ranges = _deleted_ranges(inner, result.responses[position])
-                found += (each for each in ranges if not _names_its_keys(request, *each))
+                found += [each for each in ranges if not _names_its_keys(request, *each)]
     elif request is not None:
         for each in operations(request.success + request.failure):
             if type(each) is m.DeleteRangeRequest and each.range_end:
@@ -221,7 +214,7 @@ def _deleted_ranges(request: Any, result: object) -> list[tuple[m.DeleteRangeReq
 
 def _names_its_keys(txn: m.TxnRequest, delete: m.DeleteRangeRequest, deleted: int) -> bool:
     """Whether it only deletes keys that the conditions name, as when a queue claims jobs."""
-    named = (each for each in txn.compare if not each.range_end)
+    named = [each for each in txn.compare if not each.range_end]
     return 0 < deleted <= sum(delete.key <= each.key < delete.range_end for each in named)
 
 
@@ -238,7 +231,7 @@ def _arguments(request: Any) -> Iterator[str]:
         elif field.name.endswith("ID"):
             yield f"{field.name}={value:x}"
         elif field.repeated:
-            items = (_PASSWORD.sub("//", str(each)[:1000]) for each in value[:10])
+            items = [_PASSWORD.sub("//", str(each)[:1000]) for each in value[:10]]
             yield f"{field.name}={printable(','.join(items))}"
         else:
             yield f"{field.name}={printable(value) if isinstance(value, str | bytes) else value}"

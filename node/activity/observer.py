@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Any, Final
@@ -13,7 +12,7 @@ from esker.mvcc.watch.watch_stream import WatchStream
 from esker.node.activity.audit import METHODS, Audit
 from esker.node.activity.call_log import Call, CallLog
 from esker.node.apply.txn import is_read_only
-from esker.node.runtime.histograms import Durations, doubling
+from esker.node.runtime.histograms import Durations, Series, doubling
 from esker.node.runtime.memory import Account
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.traffic.counting import Cell, Subject, Traffic
@@ -27,7 +26,8 @@ SMALL_BYTES: Final = 8 << 10
 exactly, it counts only one in SAMPLING of the small ones, chosen at random.
 """
 
-LATENCY_BOUNDS = (*doubling(0.0001, 17), inf)
+_LATENCIES = 0.0001, 17
+LATENCY_BOUNDS = (*doubling(*_LATENCIES), inf)
 """Upper bounds in seconds, from 0.1 ms to 6.5 s."""
 
 _TIMED: Final = frozenset(("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"))
@@ -38,8 +38,7 @@ class Observer:
     """Passes calls to the logs and, during a measurement, counts them.
 
     - `traffic`: the measurement in progress. Without one, nothing is counted.
-    - `latencies`: the number of reads and writes so far, by index in LATENCY_BOUNDS. A Prometheus
-      histogram would cost several times as much per call.
+    - `latencies`: those of the reads and writes so far, with LATENCY_BOUNDS.
     - `_durations`: of all unary calls, by (method, whether it failed).
     - `watching`: the connection and the user of each open watch stream.
     - `_waiting`: the callers of `measure`.
@@ -51,7 +50,7 @@ class Observer:
         self.log = log
         self._audit = audit
         self.traffic: Traffic | None = None
-        self.latencies = [0] * len(LATENCY_BOUNDS)
+        self.latencies = Series(*_LATENCIES)
         self.watching: dict[WatchStream, tuple[Account, str]] = {}
         self._scheduler = scheduler
         self._durations = durations
@@ -61,13 +60,13 @@ class Observer:
         """Observe a unary call. `result` is its response or its error."""
         log, traffic, seconds = self.log, self.traffic, now - call.arrived
         method, request = call.method, call.request
-        if type(request) is m.TxnRequest and is_read_only(request):
+        if method == "KV/Txn" and request is not None and is_read_only(request):
             method = "KV/ReadonlyTxn"  # It changes nothing, so it is not logged.
         if self._audit is not None and method in METHODS:
             self._audit.record(call, result)
-        self._durations.observe((method, isinstance(result, Exception)), seconds)
+        self._durations.of(method, isinstance(result, Exception)).observe(seconds)
         if call.method in _TIMED:
-            self.latencies[bisect_left(LATENCY_BOUNDS, seconds)] += 1
+            self.latencies.observe(seconds)
         if seconds > log.seconds_min or method in log.methods:
             log.consider(call, result, sent_bytes, now)
         if traffic is None:
@@ -92,7 +91,7 @@ class Observer:
         for response in responses:
             if type(response) is WatchMessage and (notice := response.notice) and notice.events:
                 share = size if len(responses) == 1 else min(size, notice.size)
-                prefix = prefix_of(notice.events[0].kv.key)
+                prefix = prefix_of(notice.events[0].key)
                 self.traffic.cell(stream.account, stream.user, prefix).read += share
                 size -= share
         if size:

@@ -43,7 +43,7 @@ from esker.node.apply.alarm import Alarms
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.cluster_quota import ClusterQuota
 from esker.node.apply.downgrade import Downgrade
-from esker.node.apply.lessor import NO_LEASE, Lessor
+from esker.node.apply.lessor import Lessor
 from esker.node.apply.lineage import Lineage
 from esker.node.apply.members import ChangeKind, MemberChange, Members
 from esker.node.apply.prefix_quotas import PrefixQuotas
@@ -168,7 +168,6 @@ class Applier:
         }
         """The requests that may touch very many keys or users."""
         self._execute: dict[type[Any], Callable[[Any], Response]] = {
-            PutRequest: self._put,
             CompactionRequest: partial(self._compact, hashed=hash_compactions),
             LeaseGrantRequest: self._grant,
             LeaseCheckpointRequest: self._checkpoint,
@@ -229,6 +228,8 @@ class Applier:
                     self.auth.check(identity_of(data), request)
                 if self.alarms.nospace or self.alarms.corrupt:
                     self.alarms.check(request)
+                if type(request) is PutRequest:
+                    return self._put(request)
                 if type(request) is TxnRequest and (put := conditional_put(self.store, request)):
                     return self._put_as_txn(put)
                 steps = self._steps.get(type(request))
@@ -271,16 +272,16 @@ class Applier:
         return self.members.apply(change)
 
     def _put(self, request: PutRequest) -> PutResponse:
-        lease = request.lease
-        if request.ignore_value or request.ignore_lease or lease != NO_LEASE:
-            check_put(self.store, self.lessor, request)
-        if request.key in self.prefix_quotas.covered:
+        check_put(self.store, self.lessor, request)
+        if self.prefix_quotas.exist and request.key in self.prefix_quotas.covered:
             finish(self.prefix_quotas.charge_steps(self.store.view(), [request]))
         writing = self.store.write()
         prev_kv = execute_put(writing, self.store, request)
         if writing.lease_changes:
             self.lessor.follow(writing.lease_changes)
-        return PutResponse(writing.end(), prev_kv if request.prev_kv else None)
+        return PutResponse(
+            writing.end(), prev_kv if prev_kv is not None and request.prev_kv else None
+        )
 
     def _put_as_txn(self, request: PutRequest) -> TxnResponse:
         response = self._put(request)

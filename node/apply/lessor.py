@@ -22,8 +22,9 @@ import msgspec
 from esker.mvcc.backend import Backend
 from esker.mvcc.steps import Steps
 from esker.mvcc.txn import LeaseChange, sorted_steps
-from esker.node.apply.schema import END, FIRST, LEASE, id_key, lease_id_of
+from esker.node.apply.schema import END, FIRST, LEASE, LeaseRecord, id_key, lease_id_of
 from esker.protocol.errors import LeaseExists, LeaseNotFound
+from esker.protocol.value import Value
 
 TTL_MAX = 9_000_000_000
 """The maximum TTL in seconds; it still fits in 64 bits as nanoseconds."""
@@ -31,14 +32,7 @@ TTL_MAX = 9_000_000_000
 NO_LEASE: Final = 0
 
 
-class LeaseRecord(msgspec.Struct, omit_defaults=True):
-    """A lease's row. See `Lease` for the fields."""
-
-    TTL: int
-    remaining_ttl: int = 0
-
-
-class Lease(msgspec.Struct):
+class Lease(Value):
     """One lease, with times in seconds. Only the lessor modifies it.
 
     - `remaining_ttl`: the last checkpoint. 0 means the full TTL: there has been no checkpoint, or
@@ -46,10 +40,9 @@ class Lease(msgspec.Struct):
     - `keys`: the attached keys, which are deleted with the lease.
     """
 
-    ID: int
-    TTL: int
-    remaining_ttl: int = 0
-    keys: set[bytes] = msgspec.field(default_factory=set)
+    def __init__(self, number: int, ttl: int, remaining_ttl: int = 0) -> None:
+        self.ID, self.TTL, self.remaining_ttl = number, ttl, remaining_ttl
+        self.keys: set[bytes] = set()
 
 
 def logged_order(lease: Lease) -> tuple[int, int]:
@@ -124,7 +117,7 @@ class Lessor:
         """A lease's keys, in an order that differs between members. Raises LeaseNotFound."""
         return list(self.get(number).keys)
 
-    def follow(self, changes: Iterable[LeaseChange]) -> None:
+    def follow(self, changes: list[LeaseChange]) -> None:
         """Attach and detach keys after a write. Every lease in `changes` must exist."""
         for key, before, after in changes:
             self.changes += 1

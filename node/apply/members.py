@@ -271,6 +271,7 @@ class Members:
                 learners=tuple(member.ID for member in first if member.isLearner),
             )
         )
+        self._changed()
 
     def keep_only(self, own: Member, past: Past, seats: Sequence[Member]) -> None:
         """Make `own` the only voter. Each of `seats` becomes a learner that waits for a repair."""

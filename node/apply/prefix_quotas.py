@@ -86,7 +86,7 @@ _Changes = defaultdict[bytes, _Change]
 class PrefixQuotas:
     """All prefix quotas.
 
-    - `covered`: the keys that are under any quota.
+    - `exist`: whether there are any. `covered`: the keys that are under one.
     - `rejection_observers`: called with the error for each rejected write.
     - `_prefixes`: sorted.
     - `_enclosing`: for each of `_prefixes`, its quota and those of its own prefixes.
@@ -97,7 +97,7 @@ class PrefixQuotas:
         self._quotas: dict[bytes, PrefixQuota] = {}
         self._prefixes: list[bytes] = []
         self._enclosing: list[list[PrefixQuota]] = []
-        self.covered = KeyRanges()
+        self.exist, self.covered = False, KeyRanges()
         self.rejection_observers: list[Callable[[PrefixQuotaExceeded], None]] = []
 
     def restore(self) -> None:
@@ -254,7 +254,7 @@ class PrefixQuotas:
             [quota for quota in quotas if prefix.startswith(quota.prefix)]
             for prefix in self._prefixes
         ]
-        self.covered = KeyRanges()
+        self.exist, self.covered = bool(quotas), KeyRanges()
         for quota in quotas:
             self.covered.add(quota.prefix, quota.end)
 

@@ -139,11 +139,12 @@ backend key.
 """
 
 _HEAD: Final = struct.Struct(">BQ")
+_pack_head: Final = _HEAD.pack
 _HEAD_BYTES: Final = 9
 _SIGNED: Final = 0x80
 _IDENTITY: Final = struct.Struct(">QB")
 _KIND_OF: Final = {cls: kind for kind, cls in KINDS.items()}
-_DECODERS: Final = {kind: msgspec.msgpack.Decoder(cls) for kind, cls in KINDS.items()}
+_DECODERS: Final = {kind: msgspec.msgpack.Decoder(cls).decode for kind, cls in KINDS.items()}
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -151,11 +152,11 @@ def encode(request_id: int, request: Request, identity: Identity | None = None) 
     """Encode one log entry. Pass `identity` while authentication is enabled."""
     kind = _KIND_OF[type(request)]
     if identity is None:
-        return _HEAD.pack(kind, request_id) + _ENCODE(request)
+        return _pack_head(kind, request_id) + _ENCODE(request)
     user = identity.user.encode()
     return b"".join(
         (
-            _HEAD.pack(kind | _SIGNED, request_id),
+            _pack_head(kind | _SIGNED, request_id),
             _IDENTITY.pack(identity.revision, len(user)),
             user,
             _ENCODE(request),
@@ -195,7 +196,7 @@ def decode(data: bytes) -> tuple[int, Request]:
     if decoder is None:
         raise ValueError(f"unknown request kind {kind}")
     try:
-        return request_id_of(data), decoder.decode(fields)
+        return request_id_of(data), decoder(fields)
     except msgspec.DecodeError as error:
         raise ValueError(f"malformed request of kind {kind}: {error}") from error
 

@@ -1,10 +1,10 @@
-"""Apply results that are not API messages. The services turn them into client responses."""
+"""Results that are not API messages. The services turn them into client responses."""
 
 from __future__ import annotations
 
 import msgspec
 
-from esker.protocol.messages import Member
+from esker.protocol.messages import Member, RevisionResponse
 
 
 class MembersResponse(msgspec.Struct):
@@ -20,3 +20,7 @@ class AuthTokenResponse(msgspec.Struct, gc=False):
     """
 
     index: int
+
+
+class Unchanged(RevisionResponse, gc=False):
+    """The response to a release of a claim that was already gone. Clients cannot tell."""

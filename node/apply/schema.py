@@ -121,3 +121,10 @@ def alarm_key(member: int, alarm: int) -> bytes:
 def alarm_of(key: bytes) -> tuple[int, int]:
     member, alarm = _ALARM.unpack(key)
     return int(member), int(alarm)
+
+
+class LeaseRecord(msgspec.Struct, omit_defaults=True):
+    """A lease's row. See `lessor.Lease` for the fields."""
+
+    TTL: int
+    remaining_ttl: int = 0

@@ -57,6 +57,7 @@ from esker.protocol.messages import (
 
 Response = RangeResponse | PutResponse | DeleteRangeResponse | TxnResponse
 
+_VALUE: Final = int(CompareTarget.VALUE)
 _MISSING: Final = KeyValue(b"")
 _RELATIONS: Final[dict[int, Callable[[Any, Any], bool]]] = {
     CompareResult.EQUAL: operator.eq,
@@ -83,10 +84,9 @@ Planned = tuple[PutRequest | RangeRequest | DeleteRangeRequest | TxnResponse, li
 
 def is_read_only(request: TxnRequest) -> bool:
     """Whether both branches contain only ranges, so that `request` can bypass the log."""
-    for op in request.success + request.failure:  # noqa: SIM110 (`all` is several times slower)
-        if op.request_range is None:
-            return False
-    return True
+    return all(op.request_range is not None for op in request.success) and all(
+        op.request_range is not None for op in request.failure
+    )
 
 
 def is_serializable(request: TxnRequest) -> bool:
@@ -141,12 +141,13 @@ def conditional_put(store: Store, request: TxnRequest) -> PutRequest | None:
     half the time of `txn_steps`, which saves the cluster 15% of its CPU time per txn.
     `tests/property/test_txn.py` checks that both paths have the same effects.
     """
-    if len(request.compare) != 1 or len(request.success) != 1:
+    compares, success = request.compare, request.success
+    if len(compares) != 1 or len(success) != 1:
         return None
-    compare, put = request.compare[0], request.success[0].request_put
+    compare, put = compares[0], success[0].request_put
     if put is None or put.ignore_value or put.ignore_lease or compare.range_end:
         return None
-    kv = store.view().get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
+    kv = store.view().get(compare.key, needs_value=compare.target == _VALUE)
     holds = _missing_satisfies(compare) if kv is None else _satisfies(kv, compare)
     return put if holds else None
 
@@ -168,7 +169,8 @@ def txn_steps(
     """
     plan = yield from plan_steps(store.view(), request, [], [])
     yield from check_steps(store, lessor, plan)
-    yield from quotas.charge_steps(store.view(), [each for each, _ in plan])
+    if quotas.exist:
+        yield from quotas.charge_steps(store.view(), [each for each, _ in plan])
     writing = store.write()
     try:
         yield from _write_steps(writing, store, plan, hit, needs_result=needs_result)
@@ -202,7 +204,7 @@ def plan_steps(
             succeeded = yield from _holds_for_range(view, compare)
         else:
             view.check_revision(view.revision)
-            kv = view.get(compare.key, needs_value=compare.target == CompareTarget.VALUE)
+            kv = view.get(compare.key, needs_value=compare.target == _VALUE)
             if kv is None:
                 succeeded = _missing_satisfies(compare)
             else:
@@ -227,7 +229,7 @@ def plan_steps(
 def _holds_for_range(view: ReadTxn, compare: Compare) -> Steps[bool]:
     """Whether every key in the compare's range satisfies it."""
     found = False
-    span, by_value = Span(compare.key, compare.range_end), compare.target == CompareTarget.VALUE
+    span, by_value = Span(compare.key, compare.range_end), compare.target == _VALUE
     for _, kvs in view.parts(span, view.revision, keys_only=not by_value):
         if not all(_satisfies(kv, compare) for kv in kvs):
             return False
@@ -238,7 +240,7 @@ def _holds_for_range(view: ReadTxn, compare: Compare) -> Steps[bool]:
 
 def _missing_satisfies(compare: Compare) -> bool:
     """Evaluate a compare on a missing key: its numbers are all 0, and a value compare is false."""
-    return compare.target != CompareTarget.VALUE and _satisfies(_MISSING, compare)
+    return compare.target != _VALUE and _satisfies(_MISSING, compare)
 
 
 def _satisfies(kv: KeyValue, compare: Compare) -> bool:

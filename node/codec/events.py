@@ -6,11 +6,11 @@ keys. Encoding them in one go would block the event loop.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from esker.mvcc.kv import Notice, WatchMessage
-from esker.protocol.kv import Event
+from esker.mvcc.pairs import StoredEvent
 
 SLICE_EVENTS: Final = 1000
 """The number of events per slice. Encoding them takes a few milliseconds."""
@@ -45,7 +45,7 @@ class EventEncoder:
     """
 
     def __init__(
-        self, name: str, encode: Callable[[Sequence[Event]], bytes], separator: bytes = b""
+        self, name: str, encode: Callable[[list[StoredEvent]], bytes], separator: bytes = b""
     ) -> None:
         self._name = name
         self._parts = name + " parts"
@@ -79,7 +79,7 @@ class EventEncoder:
                 notice.encoded[self._name] = self._encode(notice.events)
             else:
                 notice.encoded[self._name] = self._separator.join(self.chunks(notice))
-            notice.encoded.pop(self._parts, None)
+                del notice.encoded[self._parts]
         data: bytes = notice.encoded[self._name]
         return data
 

@@ -6,7 +6,7 @@ converted by `dicts` and encoded by msgspec, in slices if they are long.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, Final
@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw
 
 from esker.mvcc import kv
-from esker.mvcc.pairs import kv_slices
+from esker.mvcc.pairs import StoredEvent, kv_slices
 from esker.node.codec import json_reader
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.json_text import VALUES_MAX, check_values
@@ -169,8 +169,9 @@ def _header_of(cluster_id: int, member_id: int, revision: int, term: int) -> dic
     return _header_to_dict(ResponseHeader(cluster_id, member_id, revision, term))
 
 
-def _encode_events(events: Sequence[Event]) -> bytes:
-    return _encode(list(map(_dicts.get(Event), events)))[1:-1]
+def _encode_events(events: list[StoredEvent]) -> bytes:
+    to_dict = _dicts.get(Event)
+    return _encode([to_dict(event.decoded()) for event in events])[1:-1]
 
 
 _events: Final = EventEncoder("json", _encode_events, separator=b",")

@@ -7,15 +7,14 @@ of one type merges them, which appends their repeated fields.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import cache, lru_cache
+from collections.abc import Callable
 from typing import Any, Final
 
 from librt.strings import BytesWriter
 
 from esker.mvcc import kv
-from esker.mvcc.pairs import StoredPairs, kv_slices
-from esker.mvcc.record import encode_pair, join_puts
+from esker.mvcc.pairs import StoredEvent, StoredPairs, kv_slices
+from esker.mvcc.record import HEAD_BYTES, encode_put, join_puts
 from esker.mvcc.steps import SLICE_BYTES, Steps, Work
 from esker.node.codec.events import EventEncoder, shared_framer
 from esker.node.codec.long_responses import (
@@ -28,7 +27,6 @@ from esker.node.codec.protobuf_reader import FIELDS_MAX, FIELDS_PER_TXN_OP, read
 from esker.protocol.codec.dicts import nested_revision
 from esker.protocol.codec.protobuf import writer
 from esker.protocol.fields import fields_of, has_header
-from esker.protocol.kv import Event, EventType
 from esker.protocol.messages import (
     DeleteRangeResponse,
     PutResponse,
@@ -41,12 +39,10 @@ from esker.protocol.messages import (
 )
 from esker.protocol.wire import LENGTH_DELIMITED, append_field, append_number, write_varint
 
-_CACHED_SIZES: Final = 4096
-
 
 def prefix(size: int) -> bytes:
     """Return the five-byte prefix of an uncompressed gRPC message."""
-    return size.to_bytes(5)
+    return size.to_bytes(5, "big")
 
 
 class ProtobufCodec:
@@ -72,10 +68,9 @@ class ProtobufCodec:
         if response is RangeStreamResponse:
             return self._encode_range_part
         write = _joiner(response)
-        header = self._header
         if not has_header(response):
             return write
-        return lambda message: header(message.revision) + write(message)
+        return lambda message: self._header(message.revision) + write(message)
 
     def framer(self, response: type) -> Callable[[Any], bytes]:
         """Like `encoder`, but with the prefix that each message of a stream needs."""
@@ -140,16 +135,24 @@ class ProtobufCodec:
         return out.getvalue()
 
 
-def _encode_events(events: Sequence[Event]) -> bytes:
-    parts: list[bytes] = []
+def _encode_events(events: list[StoredEvent]) -> bytes:
+    out = BytesWriter()
     for event in events:
-        body = b"\x08\x01" if event.type == EventType.DELETE else b""
-        for number, pair in ((2, event.kv), (3, event.prev_kv)):
-            if pair is not None:
-                encoded = encode_pair(pair)
-                body += _tag(number, len(encoded)) + encoded
-        parts += _tag(11, len(body)), body
-    return b"".join(parts)
+        body = b"\x08\x01" if event.row is None else b""
+        body += _pair_field(2, event)
+        if event.previous is not None:
+            body += _pair_field(3, event.previous)
+        append_field(out, 11 << 3 | LENGTH_DELIMITED, len(body))
+        out.write(body)
+    return out.getvalue()
+
+
+def _pair_field(number: int, event: StoredEvent) -> bytes:
+    row = event.row
+    pair = (encode_put(event.key, b"", 0, event.revision, 0, 0) if row is None else row)[
+        HEAD_BYTES:
+    ]
+    return _tag(number, len(pair)) + pair
 
 
 _events: Final = EventEncoder("protobuf", _encode_events)
@@ -172,7 +175,8 @@ def _write_range(response: RangeResponse) -> bytes:
         encoded = writer(RangeResponse)(RangeResponse(0, kvs))
     if response.more:
         encoded += _MORE
-    return encoded + (_COUNT_TAG + write_varint(response.count)) if response.count else encoded
+    count = response.count
+    return encoded + (_COUNT_TAG + write_varint(count)) if count else encoded
 
 
 def _write_txn(response: TxnResponse) -> bytes:
@@ -187,12 +191,20 @@ def _write_txn(response: TxnResponse) -> bytes:
     return b"".join(parts)
 
 
-@cache
+def _write_put(response: PutResponse) -> bytes:
+    return b"" if response.prev_kv is None else writer(PutResponse)(response)
+
+
+_JOINERS: Final[dict[type, Callable[[Any], bytes]]] = {
+    PutResponse: _write_put,
+    RangeResponse: _write_range,
+    TxnResponse: _write_txn,
+}
+
+
 def _joiner(response: type) -> Callable[[Any], bytes]:
     """Like `writer`, but copies the parts that are already encoded."""
-    if response is TxnResponse:
-        return _write_txn
-    return _write_range if response is RangeResponse else writer(response)
+    return _JOINERS.get(response) or writer(response)
 
 
 def _header(ids: bytes, revision: int, term: int) -> bytes:
@@ -210,7 +222,6 @@ def _append_header(out: BytesWriter, ids: bytes, revision: int, term: int) -> No
     out[1] = len(out) - 2
 
 
-@lru_cache(_CACHED_SIZES)
 def _op_tags(kind: type, size: int) -> bytes:
     """Encode what precedes an operation's response of `size` bytes in that of its txn."""
     inner = _tag(_OP_NUMBERS[kind], size)

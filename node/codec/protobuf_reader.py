@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from msgspec.structs import asdict
+from msgspec import structs
 
 from esker.protocol.fields import BOUNDS, Field, FieldKind, fields_of
 from esker.protocol.status import MalformedMessage
@@ -41,7 +41,7 @@ def reader(message_type: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes]
 
     def read(data: bytes) -> Any:
         try:
-            return _Parser(data, fields_max).message(schema, len(data), 0, {})
+            return _Parser(data, fields_max).message(schema, len(data), 0, None)
         except WireError:
             raise MalformedMessage(MALFORMED) from None
 
@@ -49,18 +49,22 @@ def reader(message_type: type, fields_max: int = FIELDS_MAX) -> Callable[[bytes]
 
 
 class _Schema:
-    """A message class, and its fields by number."""
+    """A message class, and its fields by number. The constructor's arguments are collected in a
+    copy of `defaults`, which needs a new list at each of the positions in `lists`.
+    """
 
     def __init__(self, message_type: Any) -> None:
         self.message_type = message_type
+        self.defaults: list[Any] = []
+        self.lists: list[int] = []
         self.slots: dict[int, _Slot] = {}
 
 
 class _Slot:
-    """How to read one field. `displaces` names the other fields of its oneof."""
+    """How to read one field. `displaces` has the positions of the other fields of its oneof."""
 
-    def __init__(self, field: Field, displaces: list[str]) -> None:
-        self.name = field.name
+    def __init__(self, field: Field, position: int, displaces: list[int]) -> None:
+        self.position = position
         self.repeated = field.repeated
         self.displaces = displaces
         self.is_bool = field.kind is FieldKind.BOOL
@@ -88,9 +92,12 @@ def _schema_of(message_type: type) -> _Schema:
         # Cache it before visiting the fields, because a transaction can contain transactions.
         schema = _schemas[message_type] = _Schema(message_type)
         fields = fields_of(message_type)
-        for field in fields:
-            others = [each.name for each in fields if field.oneof and each.oneof and each != field]
-            schema.slots[field.number] = _Slot(field, others)
+        oneof = [at for at, each in enumerate(fields) if each.oneof]
+        schema.defaults = [each.default for each in structs.fields(message_type)]
+        schema.lists = [at for at, each in enumerate(fields) if each.repeated]
+        for position, field in enumerate(fields):
+            others = [at for at in oneof if field.oneof and at != position]
+            schema.slots[field.number] = _Slot(field, position, others)
     return _schemas[message_type]
 
 
@@ -104,8 +111,14 @@ class _Parser(FieldReader):
         self._fields_max = fields_max
         self._fields = 0
 
-    def message(self, schema: _Schema, end: int, depth: int, values: dict[str, Any]) -> Any:
-        """Add the fields up to `end` to `values`, and return the message."""
+    def message(self, schema: _Schema, end: int, depth: int, earlier: Any) -> Any:
+        """Read the fields up to `end`. A message that occurs twice is merged with the `earlier`."""
+        if earlier is None:
+            values = schema.defaults.copy()
+            for position in schema.lists:
+                values[position] = []
+        else:
+            values = list(structs.astuple(earlier))
         while (start := self.at) < end:
             self.next_field(end)
             self._count((self.at - start + 1) // 3 or 1)
@@ -120,24 +133,23 @@ class _Parser(FieldReader):
                 slot.value_of(self.value) if slot.is_varint else self._content(slot, depth, values)
             )
             if slot.repeated:
-                values.setdefault(slot.name, []).append(value)
+                items: list[object] = values[slot.position]
+                items.append(value)
             else:
-                for name in slot.displaces:
-                    values.pop(name, None)
-                values[slot.name] = value
-        return schema.message_type(**values)
+                for position in slot.displaces:
+                    values[position] = schema.defaults[position]
+                values[slot.position] = value
+        return schema.message_type(*values)
 
-    def _content(self, slot: _Slot, depth: int, values: dict[str, Any]) -> object:
+    def _content(self, slot: _Slot, depth: int, values: list[Any]) -> object:
         """Read bytes, a string or a nested message."""
         if slot.nested is None:
             return self._string(self.contents()) if slot.is_string else self.contents()
         if depth >= DEPTH_MAX:
             raise WireError
         self._count(1)
-        # A message that occurs twice is merged.
-        earlier = None if slot.repeated else values.get(slot.name)
-        known = {} if earlier is None else asdict(earlier)
-        return self.message(slot.nested, self.stop, depth + 1, known)
+        earlier = None if slot.repeated else values[slot.position]
+        return self.message(slot.nested, self.stop, depth + 1, earlier)
 
     def _string(self, data: bytes) -> str:
         """Escape invalid bytes instead of replacing them, so that passwords stay different."""
@@ -147,12 +159,12 @@ class _Parser(FieldReader):
             self._count(len(data))  # Escaping a byte takes about as long as reading a field.
             return data.decode("utf-8", "backslashreplace")
 
-    def _packed(self, slot: _Slot, values: dict[str, Any]) -> None:
+    def _packed(self, slot: _Slot, values: list[Any]) -> None:
         """Read a list of varints, the only field that may have a wire type other than its own."""
         if not (slot.is_varint and slot.repeated and self.wire_type == LENGTH_DELIMITED):
             raise WireError
         self._count(self.value)
-        items = values.setdefault(slot.name, [])
+        items = values[slot.position]
         while self.at < self.stop:
             items.append(slot.value_of(self.varint(self.stop, 64)))
 

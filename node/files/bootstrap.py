@@ -32,7 +32,8 @@ from esker.node.apply.schema import decoding_rows
 from esker.node.config.settings import NodeConfig
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.failpoint import Hit, ignore
-from esker.raft.core.types import ConfState, HardState, Position, Snapshot
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import ConfState, Position, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import Snapshotter

@@ -239,8 +239,7 @@ async def _give_origin(
     index, term = backend.applied()
     context = applier.lineage.encode_context(index, origin)
     marker = Snapshot(index, term, applier.members.conf_state, context)
-    hard_state = opened.wal_state.hard_state
-    hard_state = hard_state._replace(commit=max(hard_state.commit, index + len(entries)))
+    hard_state = opened.wal_state.hard_state.covering(index + len(entries))
     opened.wal.append(hard_state, [], marker, sync=True)
     wal_state = WalState(opened.wal_state.metadata, hard_state, marker, [*entries])
     directory.loaded = Loaded(opened._replace(wal_state=wal_state), replica)

@@ -15,13 +15,12 @@ import re
 import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from typing import NamedTuple, Protocol, cast
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from esker.mvcc.backend import META, Backend
 from esker.mvcc.errors import CorruptionError
-from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.mvcc.lmdb.excerpt import Excerpt
 from esker.node.api.log_messages import MemberAttributesRequest
 from esker.node.apply.auth_store import has_auth_in
@@ -208,11 +207,10 @@ class DataDirectory:
             return Files(Condition.DAMAGED, finding=finding)
         return Files(Condition.EMPTY)
 
-    async def _read_database(self, open_backend: Callable[[str], Backend | Excerpt]) -> State:
+    async def _read_database(self, open_backend: Callable[[str], Backend]) -> State:
         if not self._disk.exists(self.paths.backend):
             return State()
-        opened = await asyncio.to_thread(open_backend, self.paths.backend)
-        backend = cast("LmdbBackend", opened)  # An excerpt has the methods for reading.
+        backend = await asyncio.to_thread(open_backend, self.paths.backend)
         with closing(backend), decoding_rows(backend):
             members, lineage = Members(backend), Lineage(backend)
             members.restore()

@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from time import perf_counter
-from typing import Any
+from typing import Any, Final
 
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.pairs import bytes_of
@@ -44,6 +44,8 @@ from esker.protocol.messages import (
     TxnResponse,
 )
 
+_clock: Final = perf_counter
+
 
 def response_bytes(response: object) -> int:
     """Estimate the memory of the key-values in a response."""
@@ -59,7 +61,7 @@ def response_bytes(response: object) -> int:
 class Reader:
     """Starts reads. `fail(error)` stops the member, and is called if its database is unreadable.
 
-    `range_seconds` has the times from the first slice of a range to the last, by whether it failed.
+    `range_seconds` has the times from the first slice of a range to the last, by outcome.
     """
 
     def __init__(
@@ -99,7 +101,7 @@ class Reader:
         else:
             serializable = is_serializable(request)
         rejection = self._admission.admit(request)
-        if isinstance(rejection, Exception):
+        if rejection is not None:
             done(rejection)
         elif not serializable:
             self._consensus.linearizable(read.confirmed)
@@ -166,15 +168,16 @@ class _Read:
                 self._finish(error)
                 return
         store = reader.replica.store
-        if type(request) is RangeRequest and not again:
-            store.counts.ranges += 1
-            self._began = perf_counter()
-        if type(request) is RangeRequest and not request.range_end:
-            self._read_key(store, request)
-        else:
-            # Permissions can change before the last slice is read.
-            self._scan = _Scan(store, request, reader.access.fail_if_auth_changed(self._done))
-            self._read_slice(first=True)
+        if type(request) is RangeRequest:
+            if not again:
+                store.counts.ranges += 1
+                self._began = _clock()
+            if not request.range_end:
+                self._read_key(store, request)
+                return
+        # Permissions can change before the last slice is read.
+        self._scan = _Scan(store, request, reader.access.fail_if_auth_changed(self._done))
+        self._read_slice(first=True)
 
     def _restart(self) -> None:
         self._scan = None
@@ -190,7 +193,7 @@ class _Read:
         else:
             size = bytes_of(response.kvs)
             if size <= SMALL_BYTES or self._reserve(size):
-                self._reader.range_seconds.observe(False, perf_counter() - self._began)
+                self._reader.range_seconds.of().observe(_clock() - self._began)
                 self._done(response)
             else:
                 self._wait(size, self._restart)
@@ -248,7 +251,7 @@ class _Read:
         scan, done = self._scan, self._done
         if self._began:
             failed = isinstance(result, Exception)
-            self._reader.range_seconds.observe(failed, perf_counter() - self._began)
+            self._reader.range_seconds.of(None, failed).observe(_clock() - self._began)
         self.cancel()
         if scan is None:
             done(result)

@@ -1,6 +1,6 @@
 """Decides when watch streams send their responses, and when slow watchers read history.
 
-    write ends ─► response in a stream's queue ─► stream marked ─► flushed soon ─► client
+    write ends ─► response in a stream's queue ─► stream marked ─► flushed after apply ─► client
 
 Writes never wait for watchers: a write only marks the streams that have something to send. A stream
 is not flushed while its client is not reading. Once its queue is full, or the memory budget has no
@@ -10,46 +10,56 @@ room, events are no longer queued, and its watchers read them from history later
 from __future__ import annotations
 
 import asyncio
+from abc import abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from typing import Final, Protocol
+from typing import Final
 
+from mypy_extensions import mypyc_attr
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
-from esker.mvcc.watch.watcher import Limits
+from esker.mvcc.watch.watcher import Limits, Meter
 from esker.node.kv.internal_watches import InternalWatches
 from esker.node.replication.replica import Replica
 from esker.node.runtime.feature import Feature, run_together
 from esker.node.runtime.memory import Account, Hold
 from esker.node.runtime.scheduler import Scheduler
+from esker.node.runtime.sessions import Session
 
 PROGRESS_MS: Final = 600_000
 PROGRESS_MS_MIN: Final = 100
 
 
-class Receiver(Protocol):
-    """Sends the responses of one stream to its client."""
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Receiver(Session):
+    """The session that sends the responses of one stream to its client."""
 
     @property
+    @abstractmethod
     def full(self) -> bool:
         """Whether the client is falling behind. Responses wait for `Subscription.resume`."""
 
-    def flush(self) -> None:
-        """Take some responses from the stream and send them."""
+    @abstractmethod
+    def flush(self, is_last: bool) -> None:
+        """Take some responses from the stream and send them. With `is_last`, no other stream has
+        any that could share the write.
+        """
 
 
-class _AccountMeter:
-    """Charges a watch stream to a client's account. Implements `mvcc.watch.watcher.Meter`."""
+class _AccountMeter(Meter):
+    """Charges a watch stream to a client's account."""
 
-    __slots__ = ("_hold", "charge")
+    __slots__ = ("_hold",)
 
     def __init__(self, account: Account) -> None:
         self._hold = Hold(account)
-        self.charge = account.charge
+
+    def charge(self, size: int) -> None:
+        self._hold.account.charge(size)
 
     def try_resize(self, size: int) -> bool:
         return self._hold.try_resize(size)
@@ -73,13 +83,13 @@ class Subscription:
         self._postponed = False
         self.stream = watches.open_stream(watches.scheduler.client, self.mark)
 
-    def flush(self) -> None:
+    def flush(self, is_last: bool) -> None:
         receiver = self._receiver
         if receiver is None:
             return
         self._postponed = receiver.full
         if not self._postponed:
-            receiver.flush()
+            receiver.flush(is_last)
             if self.stream.pending:
                 self.mark()
 
@@ -90,7 +100,7 @@ class Subscription:
             self.mark()
 
     def mark(self) -> None:
-        """Flush the stream in a later loop iteration."""
+        """Flush the stream soon."""
         self._watches.mark(self)
 
     def close(self) -> None:
@@ -104,7 +114,8 @@ class Watches(Feature):
     """The watch streams of one member.
 
     - `_marked`: the subscriptions that have something to send, oldest first.
-    - `_scheduled`: `_flush` is queued. True whenever a subscription is marked.
+    - `_scheduled`: `_flush` is queued. True whenever a subscription is marked, except while
+      entries are being applied.
     - `_behind`: set while some watcher has history to read.
     """
 
@@ -126,12 +137,14 @@ class Watches(Feature):
         self.scheduler = scheduler
         self._open: dict[Subscription, None] = {}
         self._marked: OrderedDict[Subscription, None] = OrderedDict()
+        self._take_oldest = self._marked.popitem
         self._scheduled = False
         self._auth_state: object = None
         self.internal = InternalWatches(
             lambda ready: self.open_stream(scheduler.task_client, ready)
         )
         replica.store_observers.append(self.attach)
+        replica.index_observers.append(self._applied)
 
     @property
     def paused(self) -> bool:
@@ -155,11 +168,24 @@ class Watches(Feature):
         self.scheduler.run_steps(None, iter(subscription.stream.close, True))
 
     def mark(self, subscription: Subscription) -> None:
-        """Flush the subscription in a later loop iteration. Safe to call during a write."""
+        """Flush the subscription soon. Safe to call during a write."""
         self._marked[subscription] = None
-        if not self._scheduled:
+        if not (self._scheduled or self._replica.is_applying):
             self._scheduled = True
             self.scheduler.later(None, self._flush)
+
+    def _applied(self, _index: int) -> None:
+        """Begin to flush at once, which saves a lone event two loop iterations."""
+        if self._marked and not self._scheduled:
+            self._scheduled = True
+            try:
+                self._flush()
+            except Exception as error:  # Like that of any callback, it must not stop Raft.
+                context = {"message": "could not flush a watch stream", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+
+    def is_watched(self) -> bool:
+        return self.store.watched
 
     def sweep(self) -> None:
         """Flush every stream if users or roles have changed since the last call, so that idle
@@ -172,11 +198,11 @@ class Watches(Feature):
                 self.mark(subscription)
 
     def _flush(self) -> None:
-        marked, should_yield = self._marked, self.scheduler.should_yield
+        marked = self._marked
         try:
             for _ in range(len(marked)):
-                marked.popitem(last=False)[0].flush()
-                if not marked or should_yield():
+                self._take_oldest(False)[0].flush(not marked)
+                if not marked or self.scheduler.should_yield():
                     break
         finally:
             self._scheduled = bool(marked)

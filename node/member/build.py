@@ -58,7 +58,7 @@ from esker.node.storage.map_size import map_bytes
 from esker.raft.core.config import Config
 from esker.raft.core.types import NONE, Position
 from esker.raft.core.versions import PROTOCOL_VERSION
-from esker.raft.driver.config import DriverConfig
+from esker.raft.driver.config import CATCH_UP_BYTES, DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.net.handshake import PeerIdentity
 from esker.raft.net.tcp_transport import TcpTransport
@@ -251,7 +251,7 @@ class Builder:
             store, hit, hash_compactions=self._config.compact_hash_check_enabled
         )
         proposals = Proposals(opened.identity.member_id, first_id=self._first_id)
-        return Replica(
+        return self._seams.replica(
             backend=backend,
             applier=applier,
             proposals=proposals,
@@ -262,7 +262,7 @@ class Builder:
                 histograms=self._histograms,
                 hit=hit,
             ),
-            copy_state=self._seams.copy_state,
+            copy_state=partial(self._seams.copy_state, backend),
             hit=hit,
         )
 
@@ -275,14 +275,18 @@ class Builder:
 
         # The WAL's files grow with the database, which a burst of writes can inflate for a moment.
         largest = SMALL_LOG_BYTES // 2 if config.stays_small else sys.maxsize
-        opened.wal.database_bytes = lambda: min(opened.backend.size().size, largest)
+
+        def tell_wal() -> None:
+            opened.wal.database_bytes = min(opened.backend.size().size, largest)
+
+        tell_wal()
         wal = seams.wal_thread(
             opened.wal,
             loop,
             # Stop the driver first: it must not acknowledge entries that are not on disk.
             failed=lambda error: driver.fail(error),  # noqa: PLW0108 - it is created below
-            observe=partial(histograms.wal_fsync.observe, None),
-            observe_write=partial(histograms.wal_write.observe, None),
+            observe=histograms.wal_fsync.of().observe,
+            observe_write=histograms.wal_write.of().observe,
         )
         scheduler = Scheduler(loop.call_soon, loop.time)
         watches = Watches(
@@ -304,13 +308,15 @@ class Builder:
             state_machine=replica,
             on_fatal=self._shutdown.fail,
             serve=peer_rpc.serve,
-            clients_watch=lambda: watches.store.watched,
+            clients_watch=watches.is_watched,
             hit=seams.hit,
             observe_marker=histograms.marker_fsync.observe,
         )
+        driver.tick_observers += tell_wal, opened.backend.poll
         parts = compose(
             config,
             identity,
+            backend=opened.backend,
             replica=replica,
             scheduler=scheduler,
             watches=watches,
@@ -340,6 +346,6 @@ class Builder:
             tick_seconds=heartbeat / ticks / 1e3,
             snapshot_count=config.snapshot_count,
             catch_up_entries=config.snapshot_catchup_entries,
-            catch_up_bytes=SMALL_LOG_BYTES if config.stays_small else DriverConfig.catch_up_bytes,
+            catch_up_bytes=SMALL_LOG_BYTES if config.stays_small else CATCH_UP_BYTES,
             hasten_first_election=config.initial_election_tick_advance,
         )

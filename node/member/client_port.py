@@ -137,13 +137,13 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
         txn_ops_max=config.max_txn_ops,
     )
     facts, timed = parts.space_diagnosis.facts, config.metrics == "extensive"
-    counters = ApiCounters(
-        [table.completed(each, consensus, tasks, facts=facts, timed=timed) for each in methods]
-    )
+    counters, gate = ApiCounters(methods), Gate(consensus, access)
+    for method in methods:
+        table.complete(method, gate, tasks, facts=facts, timed=timed)
 
-    encoding = parts.cluster_id, consensus.member_id, lambda: consensus.term, config.max_txn_ops
+    encoding = parts.cluster_id, consensus.member_id, consensus.get_term, config.max_txn_ops
     calls = Calls(
-        Gate(consensus, access),
+        gate,
         loop,
         counters,
         observer=observer,

@@ -57,7 +57,9 @@ def read(
             "revisions": replica.store.current_rev,
         },
         histograms={
-            "request": dict(zip(LATENCY_BOUNDS, accumulate(observer.latencies), strict=True)),
+            "request": dict(
+                zip(LATENCY_BOUNDS, accumulate(observer.latencies.counts), strict=True)
+            ),
             "round_trip": _buckets(histograms.round_trips.collect()),
             "fsync": _buckets([wal_fsync(histograms)]),
             "commit": _buckets(histograms.backend_commit.collect()),

@@ -21,6 +21,7 @@ from typing import Any
 from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
+from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
 from esker.node.apply.members import Members
 from esker.node.config.settings import NodeConfig
@@ -161,9 +162,9 @@ def of_member(
     yield _info("esker_build", "Whether the hot modules are compiled.", "build", build_name())
 
 
-def of_store(replica: Replica, log_bytes: int) -> Iterator[Metric]:
+def of_store(replica: Replica, backend: LmdbBackend, log_bytes: int) -> Iterator[Metric]:
     store, counts = replica.store.status(), replica.store.counts
-    size, info = replica.backend.size(), replica.backend.info()
+    size, info = backend.size(), backend.info()
     yield from _gauges(
         "etcd_mvcc_db_",
         total_size_in_bytes=("Size of the database file.", size.size),
@@ -253,14 +254,14 @@ def of_durations(histograms: Histograms, reader: Reader, replica: Replica) -> It
     def outcome(failed: bool) -> dict[str, str]:
         return {"success": "false" if failed else "true"}
 
-    def request(key: tuple[str, bool]) -> dict[str, str] | None:
-        if not key[0].startswith(_TIMED_METHODS):
+    def request(method: str, failed: bool) -> dict[str, str] | None:
+        if not method.startswith(_TIMED_METHODS):
             return None
-        return {"type": _etcd_name(key[0].partition("/")[2]), **outcome(key[1])}
+        return {"type": _etcd_name(method.partition("/")[2]), **outcome(failed)}
 
-    def entry(key: tuple[type, bool]) -> dict[str, str]:
-        name = _etcd_name(key[0].__name__.removesuffix("Request"))
-        return {"version": "v3", "op": name, **outcome(key[1])}
+    def entry(kind: type, failed: bool) -> dict[str, str]:
+        name = _etcd_name(kind.__name__.removesuffix("Request"))
+        return {"version": "v3", "op": name, **outcome(failed)}
 
     yield _histogram(
         "etcd_server_request_duration_seconds",
@@ -272,7 +273,7 @@ def of_durations(histograms: Histograms, reader: Reader, replica: Replica) -> It
         "etcd_server_range_duration_seconds",
         "Time to read a range, without the wait for the leader's confirmation.",
         reader.range_seconds,
-        outcome,
+        lambda _, failed: outcome(failed),
     )
     yield _histogram(
         "etcd_server_apply_duration_seconds",
@@ -284,26 +285,26 @@ def of_durations(histograms: Histograms, reader: Reader, replica: Replica) -> It
         "etcd_disk_wal_write_duration_seconds",
         "Time to write one WAL batch, without the fsync.",
         histograms.wal_write,
-        lambda _: {},
+        lambda *_: {},
     )
     yield wal_fsync(histograms)
 
 
 def wal_fsync(histograms: Histograms) -> Metric:
     name, text = "etcd_disk_wal_fsync_duration_seconds", "Time to write and fsync one WAL batch."
-    return _histogram(name, text, histograms.wal_fsync, lambda _: {})
+    return _histogram(name, text, histograms.wal_fsync, lambda *_: {})
 
 
 def _histogram(
     name: str,
     description: str,
     durations: Durations,
-    labels_of: Callable[[Any], dict[str, str] | None],
+    labels_of: Callable[[Any, bool], dict[str, str] | None],
 ) -> Metric:
     """Keys with equal labels are added up, and keys without labels (None) are left out."""
     rows: dict[tuple[tuple[str, str], ...], list[list[float]]] = {}
-    for key, series in durations.series.copy().items():
-        if (labels := labels_of(key)) is not None:
+    for key, failed, series in durations.all():
+        if (labels := labels_of(key, failed)) is not None:
             rows.setdefault(tuple(labels.items()), []).append([*series.counts, series.seconds])
     histogram = Metric(name, description, "histogram")
     bounds = [*map(str, durations.bounds), "+Inf"]

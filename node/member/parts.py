@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from prometheus_client import Metric
 
+from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.auth.access import AccessControl
 from esker.node.auth.passwords import Passwords
 from esker.node.config.settings import FLOOR_MS, NodeConfig
@@ -64,6 +65,7 @@ class Parts(NamedTuple):
     cluster_id: int
     histograms: Histograms
     metrics: Callable[[], Iterator[Metric]]
+    backend: LmdbBackend
     replica: Replica
     driver: RaftDriver
     transport: TcpTransport
@@ -95,6 +97,7 @@ def compose(
     config: NodeConfig,
     identity: MemberIdentity,
     *,
+    backend: LmdbBackend,
     replica: Replica,
     scheduler: Scheduler,
     watches: Watches,
@@ -120,8 +123,8 @@ def compose(
         config, own, driver, replica, access=access, admission=admission, first_token=first_token
     )
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
-    database = MaintenanceOperations(replica.backend, replica)
-    reports = _space_reports(config, replica, quota, by_space)
+    database = MaintenanceOperations(backend, replica)
+    reports = _space_reports(config, backend, replica, quota, by_space)
     changes = MemberChanges(
         config, consensus, members, access, driver=driver, transport=transport, peer_rpc=peer_rpc
     )
@@ -155,14 +158,13 @@ def compose(
         watches,
         leases.clock,
         corruption_check,
-        Scrubber(replica.backend, config.scrub_interval),
-        replica,
+        Scrubber(backend, config.scrub_interval),
     ]
 
     def current_metrics() -> Iterator[Metric]:
         yield from metrics.of_raft(consensus, replica, driver.late_ticks)
         yield from metrics.of_member(config, own, replica, budget, quota.bytes)
-        yield from metrics.of_store(replica, log_bytes())
+        yield from metrics.of_store(replica, backend, log_bytes())
         yield from metrics.of_peers(own, members, transport)
         yield from metrics.of_durations(histograms, reader, replica)
         for feature in features:
@@ -173,6 +175,7 @@ def compose(
         cluster_id=identity.cluster_id,
         histograms=histograms,
         metrics=current_metrics,
+        backend=backend,
         replica=replica,
         driver=driver,
         transport=transport,
@@ -197,11 +200,11 @@ def compose(
 
 
 def _space_reports(
-    config: NodeConfig, replica: Replica, quota: Quota, policy: BySpace | None
+    config: NodeConfig, backend: LmdbBackend, replica: Replica, quota: Quota, policy: BySpace | None
 ) -> SpaceReports:
     return SpaceReports(
         config.data_dir,
-        replica.backend,
+        backend,
         asyncio.get_running_loop().time,
         lambda: replica.store,
         lambda: {

@@ -28,6 +28,7 @@ from esker.node.membership.scaling import Scaling
 from esker.node.net.tls import Tls
 from esker.node.runtime.build import build_name
 from esker.node.runtime.callbacks import wait_until_true
+from esker.node.runtime.feature import Feature
 from esker.raft.wal.thread import WalThread
 
 log = logging.getLogger("esker.member")
@@ -82,7 +83,8 @@ class RunningMember:
         """Run until shutdown. Call `serving` once the member accepts clients."""
         parts, shutdown = self.parts, self.shutdown
         self.wal.start()
-        parts.driver.tick_observers.append(self._sweep)
+        sweeping = [each for each in parts.features if type(each).sweep is not Feature.sweep]
+        parts.driver.tick_observers += *(each.sweep for each in sweeping), self.port.sweep
         await parts.driver.start()
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -136,11 +138,6 @@ class RunningMember:
             # Its name tells the leader to promote it, which should wait until it has its copy.
             await wait_until_true(lambda: members.get(own) is not None, inf)
         await self.publish(self._published.set)
-
-    def _sweep(self) -> None:
-        for feature in self.parts.features:
-            feature.sweep()
-        self.port.sweep()
 
     async def _serve_clients(self, serving: Callable[[], None]) -> None:
         """Start accepting clients once this member has its state. A removed member never does."""
@@ -215,7 +212,7 @@ class RunningMember:
         await parts.driver.stop()
         await self.wal.stop()
         try:
-            parts.replica.backend.close()
+            parts.backend.close()
         except (BackendFailed, CorruptionError) as error:
             self.shutdown.fail(error)
         log.info("stopped")

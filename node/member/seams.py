@@ -23,6 +23,7 @@ from esker.node.maintenance.revision_times import RevisionTimes
 from esker.node.member.client_port import ClientPort, new_client_port
 from esker.node.member.parts import Parts
 from esker.node.member.waiting import OpenPort, open_waiting_port
+from esker.node.replication.replica import Replica
 from esker.node.runtime.failpoint import Hit
 from esker.node.runtime.interpreter import settle
 from esker.node.storage.adoption import Adoption, EtcdFiles
@@ -60,6 +61,7 @@ class Seams(NamedTuple):
     jitter: Callable[[int], int] = random.SystemRandom().randrange
     clock_revision: Callable[[], int] = revision_by_clock
     backend: type[LmdbBackend] = LmdbBackend
+    replica: type[Replica] = Replica
     excerpt: ReadExcerpt = Excerpt
     wal: type[Wal] = Wal
     wal_thread: type[WalThread] = WalThread

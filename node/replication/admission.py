@@ -113,6 +113,7 @@ class Admission:
         self._txn_ops_max = txn_ops_max
         self._quota = quota
         self._writes_checked = 0
+        self._size_of_value = self._stored_bytes
         replica.index_observers.append(self._check_applied)
 
     def admit(
@@ -134,7 +135,7 @@ class Admission:
                 check(request)
         except RequestError as error:
             return error
-        added = added_bytes(request, self._stored_bytes)
+        added = added_bytes(request, self._size_of_value)
         if not added:
             return None
         room = self.room()

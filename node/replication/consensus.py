@@ -15,7 +15,7 @@ import asyncio
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.apply.requests import CLUSTER, Caller, Identity, Request, decode, encode, type_of
@@ -32,6 +32,7 @@ from esker.protocol.messages import DeleteRangeRequest, LeaseRevokeRequest, PutR
 from esker.raft.core.conf_change import ConfChange
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.types import NONE
+from esker.raft.driver.interface import Driver
 
 _UNAPPLIED_MAX: Final = 5000
 """New proposals are rejected while more committed entries than this are waiting to be applied."""
@@ -50,34 +51,6 @@ _WINDOWS_BYTES_MAX: Final = 128 << 20
 """All windows together take at most half of the Raft log's limit."""
 _SILENT_ELECTIONS: Final = 3
 """`leaderless` becomes true after this many election timeouts without a leader."""
-
-
-class Driver(Protocol):
-    """What `Consensus` needs from `RaftDriver`, which documents it."""
-
-    @property
-    def leader(self) -> int: ...
-
-    @property
-    def is_leader(self) -> bool: ...
-
-    @property
-    def term(self) -> int: ...
-
-    @property
-    def commit_index(self) -> int: ...
-
-    def propose(self, data: bytes, request_id: int) -> None: ...
-
-    def propose_now(self, data: bytes) -> None: ...
-
-    def unapplied(self) -> list[bytes]: ...
-
-    def propose_conf_change(self, change: ConfChange) -> None: ...
-
-    def read_index(self, token: int) -> None: ...
-
-    def transfer_leader(self, target: int) -> None: ...
 
 
 class Consensus(Feature):
@@ -110,7 +83,7 @@ class Consensus(Feature):
         self.reads = LinearizableReads(
             request_index=driver.read_index,
             applied=lambda: replica.applied_index,
-            call_soon=loop.call_soon,
+            call_soon=driver.call_soon,
             now=loop.time,
             timeout_seconds=config.request_timeout,
             first_token=first_token,
@@ -122,11 +95,15 @@ class Consensus(Feature):
         self._access = access
         self._admission = admission
         self._request_bytes_max = config.max_request_bytes
+        # What `ignore_value` may store: a write that is still in flight can enlarge the value.
+        self._value_bytes_max: Callable[[bytes], int] = lambda key: config.max_request_bytes
         self._memory_bytes = min(config.client_memory_bytes, _WINDOWS_BYTES_MAX)
         self._window = WriteWindow(self._is_window_full)
         self._election_seconds = config.election_timeout / 1e3
         self._led_at = loop.time()
-        self._stopping = False
+        self._stopping = self.is_learner = False
+        self._members.observe(self._members_changed)
+        self._members_changed()
         replica.index_observers += self.reads.applied, self._entries_applied
         admission.commit_observers.append(self._window.advance)
         replica.read_observers.append(self.reads.ready)
@@ -149,12 +126,15 @@ class Consensus(Feature):
         """Whether this member believes that it is the leader. It may already have been deposed."""
         return self._driver.is_leader
 
-    @property
-    def is_learner(self) -> bool:
-        return self._members.is_learner(self.member_id)
+    def _members_changed(self) -> None:
+        self.is_learner = self._members.is_learner(self.member_id)
 
     @property
     def term(self) -> int:
+        return self._driver.term
+
+    def get_term(self) -> int:
+        """`term`, as a function that is as quick to call."""
         return self._driver.term
 
     @property
@@ -187,12 +167,12 @@ class Consensus(Feature):
         client requests before they get here (`node/services/table.py`).
         """
         verdict = self._unavailable(request) or self._admission.admit(request, caller, paced)
-        if isinstance(verdict, Exception):
-            done(verdict)
-            return None
-        if verdict:
+        if isinstance(verdict, float):
             retry = partial(self.propose, request, done, caller, paced=True)
             return _postpone(partial(self._admission.delay, verdict), retry, done)
+        if verdict is not None:
+            done(verdict)
+            return None
         request_id = self._proposals.next_id()
         data = encode(request_id, request, caller)
         if len(data) > self._request_bytes_max:
@@ -201,7 +181,7 @@ class Consensus(Feature):
         now, call, size = self._now(), None, 0
         deadline = now + self.request_timeout
         if isinstance(request, _WRITES) or (len(data) > _SMALL_BYTES and caller is not CLUSTER):
-            size = max(len(data), added_bytes(request, self._largest_value))
+            size = max(len(data), added_bytes(request, self._value_bytes_max))
             if not queued and self._window.must_wait():
                 retry = partial(self.propose, request, done, caller, paced=paced, queued=True)
                 return _postpone(partial(self._window.wait, size, deadline), retry, done)
@@ -217,16 +197,12 @@ class Consensus(Feature):
             return None
         return partial(self._proposals.withdraw, request_id)
 
-    def _largest_value(self, _key: bytes) -> int:
-        """What `ignore_value` may store: a write that is still in flight can enlarge the value."""
-        return self._request_bytes_max
-
     def _is_window_full(self) -> bool:
         limit = min(self._memory_bytes, self._admission.headroom())
         return _WINDOWS * self._proposals.size >= limit
 
     def _entries_applied(self, _index: int) -> None:
-        if self._window:
+        if len(self._window):
             self._loop.call_soon(self._window.advance)  # Apply must finish its batch first.
 
     def _submit(self, request_id: int, data: bytes) -> bool:

@@ -102,8 +102,9 @@ class Proposals:
 
     def take(self, request_id: int) -> Proposal | None:
         """Remove a proposal and return it, or None if it is not waiting."""
-        proposal = self._waiting.pop(request_id, None)
+        proposal = self._waiting.get(request_id)
         if proposal is not None:
+            del self._waiting[request_id]
             self.size -= proposal.size
         return proposal
 

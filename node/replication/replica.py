@@ -12,25 +12,24 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from time import perf_counter
-from typing import Final
+from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from esker.mvcc.lmdb.backend import LmdbBackend
+from esker.mvcc.backend import Backend
 from esker.mvcc.store import Store
 from esker.node.apply.applier import UNFINISHED, Applier
 from esker.node.apply.members import decode_change
 from esker.node.apply.requests import decode, request_id_of, type_of
 from esker.node.replication.proposals import Proposals
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
-from esker.node.runtime.feature import Feature
 from esker.node.runtime.histograms import Durations
 from esker.node.storage.compactor import Compactor
 from esker.protocol import errors
 from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.kinds import Role
 from esker.raft.core.types import NONE, ConfState, Snapshot, SoftState
-from esker.raft.driver.state_machine import CommittedEntry
+from esker.raft.driver.state_machine import CommittedEntry, StateMachine
 from esker.raft.net.transport import SnapshotSource
 
 log = logging.getLogger("esker.replica")
@@ -43,8 +42,11 @@ SLOW_APPLY_SECONDS: Final = 0.1
 """Batches that take longer than this, stalling every local client, are counted in /metrics."""
 
 
-@mypyc_attr(native_class=False)  # The simulation wraps its methods, and `apply_entry`.
-class Replica(Feature):
+_clock: Final = perf_counter
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Replica(StateMachine):
     """A member's state as of its applied index.
 
     Installing a snapshot replaces `store`. While `installing` is set, no entry is applied and no
@@ -54,13 +56,13 @@ class Replica(Feature):
 
     - `role_observers`: (is leader, term), when the role or the known leader changes.
     - `term_observers`: (term), when the first entries of a term have been applied.
-    - `index_observers`: (index), when the applied index advances.
+    - `index_observers`: (index), when the applied index advances. That follows `is_applying`.
     - `read_observers`: (token, index), the responses to the driver's `read_index`.
     - `store_observers`: (store), when a snapshot has replaced the store.
 
     `_resumed` is the time at which an entry that needs more slices began to execute.
 
-    `apply_seconds` has the execution times of entries, by (type of request, whether it failed).
+    `apply_seconds` has the execution times of entries, by type of request.
     They are too short for the loop's clock, which counts milliseconds. `_spent` is the time of the
     unfinished entry's slices so far.
 
@@ -74,17 +76,16 @@ class Replica(Feature):
     def __init__(
         self,
         *,
-        backend: LmdbBackend,
+        backend: Backend,
         applier: Applier,
         proposals: Proposals,
         compactor: Compactor,
-        copy_state: Callable[[LmdbBackend], SnapshotSource],
+        copy_state: Callable[[], SnapshotSource],
         hit: Callable[[str], None],
     ) -> None:
         self.backend = backend
         self.store = applier.store
         self.applier = applier
-        self.apply_entry = applier.apply_normal
         self.proposals = proposals
         self.compactor = compactor
         self.role_observers: list[Callable[[bool, int], None]] = []
@@ -97,7 +98,7 @@ class Replica(Feature):
         self.slow_applies = 0
         self.apply_seconds = Durations(0.0001, 20)
         self._spent = 0.0
-        self.installing = False
+        self.installing = self.is_applying = False
         self._resumed: float | None = None
         self._copy_state = copy_state
         self._hit = hit
@@ -125,7 +126,7 @@ class Replica(Feature):
         """Decode the membership change in a configuration change. Raises ValueError."""
         return decode_change(context)
 
-    def apply(self, entries: Sequence[CommittedEntry]) -> int:
+    def apply(self, entries: list[CommittedEntry]) -> int:
         """Apply entries in order and respond to waiting clients. Return how many completed.
 
         The call stops early if it runs out of time or reaches an entry that needs more slices. Raft
@@ -135,7 +136,9 @@ class Replica(Feature):
         started = self._now()
         # If an entry raises, `end_entries` is never called, so none of its rows reach the disk.
         self.backend.begin_entries()
+        self.is_applying = True
         done = self._execute(entries, started)
+        self.is_applying = False
         if done == len(entries):
             self.backend.end_entries(entries[-1].index, entries[-1].term)
         if done:
@@ -144,9 +147,9 @@ class Replica(Feature):
             self.slow_applies += 1
         return done
 
-    def _execute(self, entries: Sequence[CommittedEntry], started: float) -> int:
+    def _execute(self, entries: list[CommittedEntry], started: float) -> int:
         began, until, self._resumed = self._resumed or started, started + ITERATION_SECONDS, None
-        proposals, execute, now = self.proposals, self.apply_entry, self._now
+        proposals, now = self.proposals, self._now
         lineage = self.applier.lineage
         for done, entry in enumerate(entries):
             data = entry.data
@@ -156,15 +159,14 @@ class Replica(Feature):
                 continue
             request_id = request_id_of(data)
             own = proposals.request(request_id)
-            request, needs_result = own or entry.request, own is not None
-            before = perf_counter()
-            result = execute(entry.index, entry.term, data, request, needs_result=needs_result)
-            seconds, self._spent = self._spent + perf_counter() - before, 0.0
+            needs_result, before = own is not None, _clock()
+            result = self.apply_entry(entry, own if needs_result else entry.request, needs_result)
+            seconds, self._spent = self._spent + _clock() - before, 0.0
             if result is UNFINISHED:
                 self._resumed, self._spent = began, seconds
                 return done
             if not opens_term:  # A leader's first entry is a no-op; see `lineage.first_entry`.
-                self.apply_seconds.observe((type_of(data), isinstance(result, Exception)), seconds)
+                self.apply_seconds.of(type_of(data), isinstance(result, Exception)).observe(seconds)
             proposal = proposals.take(request_id) if needs_result else None
             if proposal is not None:
                 if proposal.call is not None:
@@ -173,6 +175,11 @@ class Replica(Feature):
             if (began := now()) >= until:
                 return done + 1
         return len(entries)
+
+    def apply_entry(self, entry: CommittedEntry, request: Any, needs_result: bool) -> object:
+        """The simulation wraps this, to compare every result across members."""
+        index, term, data = entry.index, entry.term, entry.data
+        return self.applier.apply_normal(index, term, data, request, needs_result=needs_result)
 
     def _applied(self, last: CommittedEntry) -> None:
         """Advance the applied index to `last`, and notify the observers."""
@@ -192,9 +199,6 @@ class Replica(Feature):
         """
         self._lost_term = term
         self.proposals.leader_gone()
-
-    def sweep(self) -> None:
-        self.backend.poll()
 
     def blocked(self, resume: Callable[[], None]) -> bool:
         return self.backend.blocked(resume)
@@ -228,7 +232,7 @@ class Replica(Feature):
 
     async def open_snapshot(self) -> SnapshotSource:
         """A copy of the database as of its last commit, for Raft to send to a lagging peer."""
-        return await self._loop.run_in_executor(None, self._copy_state, self.backend)
+        return await self._loop.run_in_executor(None, self._copy_state)
 
     def expect_snapshot(self) -> None:
         self.backend.free_old_generation()

@@ -56,10 +56,10 @@ TXN_DEPTH_MAX: Final = 128
 """The maximum nesting depth of transactions. Apply executes them recursively, so this limit is
 independent of --max-txn-ops. etcd allows the same depth by default.
 """
-_SORT_ORDERS: Final = tuple(SortOrder)
-_SORT_TARGETS: Final = tuple(SortTarget)
-_COMPARE_RESULTS: Final = tuple(CompareResult)
-_COMPARE_TARGETS: Final = tuple(CompareTarget)
+_SORT_ORDERS: Final = frozenset(map(int, SortOrder))
+_SORT_TARGETS: Final = frozenset(map(int, SortTarget))
+_COMPARE_RESULTS: Final = frozenset(map(int, CompareResult))
+_COMPARE_TARGETS: Final = frozenset(map(int, CompareTarget))
 _RELEASE: Final = re.compile(r"\d{1,9}\.\d{1,9}\.\d{1,9}", re.ASCII)
 
 QUOTA_BYTES_MIN: Final = 1 << 20
@@ -77,8 +77,9 @@ def check(request: Request | RangeRequest) -> None:
 
     For transactions, use `validate_txn.check_txn` instead.
     """
-    check_fields = _CHECKS.get(type(request))
-    if check_fields is not None:
+    if type(request) is PutRequest:
+        _check_put(request)
+    elif (check_fields := _CHECKS.get(type(request))) is not None:
         check_fields(request)
 
 
@@ -184,7 +185,6 @@ def _check_permission(request: AuthRoleGrantPermissionRequest) -> None:
 
 
 _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
-    PutRequest: _check_put,
     RangeRequest: check_range,
     DeleteRangeRequest: _check_delete_range,
     LeaseGrantRequest: _check_grant,

@@ -20,6 +20,8 @@ def check_txn(request: TxnRequest, ops_max: int) -> None:
     """Raise a RequestError for too many operations, an invalid field or a key written twice."""
     _check_shape(request, ops_max, depth=1)
     for ops in (request.success, request.failure):
+        if not ops or (len(ops) == 1 and ops[0].request_txn is None):
+            continue
         writes = [op for op in ops if op.request_range is None]
         puts = {op.request_put.key for op in writes if op.request_put is not None}
         # Most branches only put different keys, or have one plain write.
@@ -35,14 +37,14 @@ def _check_shape(request: TxnRequest, ops_left: int, depth: int) -> None:
     """
     if depth > TXN_DEPTH_MAX:
         raise TooManyOps
-    ops = max(len(request.compare), len(request.success), len(request.failure))
+    compares, success, failure = request.compare, request.success, request.failure
+    ops = max(len(compares), len(success), len(failure))
     if ops > ops_left:
         raise TooManyOps
-    for compare in request.compare:
+    for compare in compares:
         check_compare(compare)
-    for branch in (request.success, request.failure):
-        for op in branch:
-            _check_op(op, ops_left - ops, depth)
+    for op in success + failure:
+        _check_op(op, ops_left - ops, depth)
 
 
 def _check_op(op: RequestOp, ops_left: int, depth: int) -> None:

@@ -31,8 +31,10 @@ class TimedDone:
     """
 
     __slots__ = ("executing", "proposed")
-    proposed: float | None
-    executing: float | None
+
+    def __init__(self) -> None:
+        self.proposed: float | None = None
+        self.executing: float | None = None
 
     def __call__(self, result: object) -> None:
         raise NotImplementedError

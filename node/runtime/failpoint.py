@@ -87,7 +87,7 @@ def read_failpoints(environment: Mapping[str, str]) -> Hit:
     Raises UnknownFailpoint.
     """
     words = filter(str.strip, environment.get(ENVIRONMENT, "").split(";"))
-    texts = {name.strip(): action for name, _, action in (word.partition("=") for word in words)}
+    texts = {name.strip(): action for name, _, action in [word.partition("=") for word in words]}
     actions = {name: _parse(name, action.strip()) for name, action in texts.items()}
     # `next` on an itertools.count is atomic, so concurrent threads get distinct numbers.
     counters = {name: itertools.count(1) for name in actions}

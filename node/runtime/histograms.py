@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from mypy_extensions import mypyc_attr
 from prometheus_client import Histogram, Metric, values
 
-__all__ = ["Durations", "Histogram", "Histograms", "call_seconds", "doubling"]
+__all__ = ["Durations", "Histogram", "Histograms", "Series", "call_seconds", "doubling"]
 
 # If the member inherits PROMETHEUS_MULTIPROC_DIR, say from an application's test suite, the library
 # would write our values into that application's metric files.
@@ -32,34 +32,47 @@ def call_seconds() -> Histogram:
 
 
 class Series:
-    """The number of durations in each bucket and above the last bound, and their sum."""
+    """A histogram for the hot path, where a `Histogram` would cost several times as much.
 
-    def __init__(self, buckets: int) -> None:
+    `counts` has the number of durations in each of `buckets` buckets, whose bounds double from
+    `start` seconds, and of those above the last. Only one thread may call `observe`.
+    """
+
+    def __init__(self, start: float, buckets: int) -> None:
         self.counts = [0] * (buckets + 1)
         self.seconds = 0.0
+        self._start = start
+
+    def observe(self, seconds: float) -> None:
+        bucket, bound = 0, self._start
+        while seconds > bound and bucket < len(self.counts) - 1:
+            bucket, bound = bucket + 1, 2 * bound
+        self.counts[bucket] += 1
+        self.seconds += seconds
 
 
 class Durations:
-    """A histogram for the hot path, where a `Histogram` would cost several times as much.
+    """A `Series` for each key and outcome. `node/member/metrics.py` turns those into labels."""
 
-    Only one thread may call `observe`. `node/member/metrics.py` turns the keys into labels.
-    """
-
-    def __init__(self, start: float, count: int, *keys: Hashable) -> None:
-        """The `count` bounds double from `start` seconds. `keys` have a series from the start."""
+    def __init__(self, start: float, count: int) -> None:
         self.bounds = doubling(start, count)
-        self.series: dict[Any, Series] = {key: Series(count) for key in keys}
         self._start = start
+        self._succeeded: dict[Any, Series] = {}
+        self._failed: dict[Any, Series] = {}
 
-    def observe(self, key: Hashable, seconds: float) -> None:
-        series = self.series.get(key)
+    def of(self, key: object = None, failed: bool = False) -> Series:
+        known = self._failed if failed else self._succeeded
+        series = known.get(key)
         if series is None:
-            series = self.series[key] = Series(len(self.bounds))
-        bucket, bound = 0, self._start
-        while seconds > bound and bucket < len(self.bounds):
-            bucket, bound = bucket + 1, 2 * bound
-        series.counts[bucket] += 1
-        series.seconds += seconds
+            series = known[key] = Series(self._start, len(self.bounds))
+        return series
+
+    def all(self) -> list[tuple[Any, bool, Series]]:
+        return [
+            (key, known is self._failed, series)
+            for known in (self._succeeded, self._failed)
+            for key, series in known.items()
+        ]
 
 
 @mypyc_attr(native_class=False)
@@ -71,8 +84,8 @@ class Histograms:
 
     def __init__(self) -> None:
         self.requests = Durations(0.001, 14)
-        self.wal_write = Durations(0.001, 14, None)
-        self.wal_fsync = Durations(0.001, 14, None)
+        self.wal_write = Durations(0.001, 14)
+        self.wal_fsync = Durations(0.001, 14)
         self.backend_commit = _histogram(
             "etcd_disk_backend_commit_duration_seconds", "Latency of database commits.", 0.001, 14
         )

@@ -149,11 +149,12 @@ class Hold:
             account.budget.schedule_check()
 
     def stop_waiting(self) -> None:
-        self.account.waiters.pop(self, None)
+        if self.account.waiters:
+            self.account.waiters.pop(self, None)
 
     def release(self) -> None:
         """Give the memory back and stop waiting. The hold can be used again."""
-        self.account.waiters.pop(self, None)
+        self.stop_waiting()
         if self.size:
             self.resize(0)
 

@@ -51,7 +51,7 @@ class Scheduler:
     ) -> None:
         self.client: Account | None = None
         self.tasks: dict[asyncio.Task[Any], Account | None] = {}
-        self._call_soon = call_soon
+        self._call_soon, self._on_due = call_soon, self._run_queued
         self._now = now
         self._queues: OrderedDict[Account | None, deque[_Work]] = OrderedDict()
         self._count = 0
@@ -64,7 +64,8 @@ class Scheduler:
         the client has earlier work queued.
         """
         now = self._now()
-        if client in self._queues or (now >= self._until and not self._start_timing()):
+        is_behind = self._count > 0 and client in self._queues
+        if is_behind or (now >= self._until and not self._start_timing()):
             self.later(client, work, *arguments)
             return
         outer, self.client = self.client, client
@@ -100,7 +101,7 @@ class Scheduler:
     def should_yield(self) -> bool:
         """Whether running work that loops should stop and queue the rest with `later`."""
         now = self._now()
-        if self._queues:
+        if self._count:
             return now >= self._until or now >= self._started + ITERATION_SECONDS / _SLICES
         return now >= self._until
 
@@ -151,7 +152,7 @@ class Scheduler:
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._call_soon(self._run_queued)
+            self._call_soon(self._on_due)
 
     def _run_queued(self) -> None:
         """Run queued work until time is up. Work queued meanwhile does not extend this iteration,
@@ -173,7 +174,7 @@ class Scheduler:
         finally:
             self.client, self._scheduled = None, False
             self._until = self._now() + ITERATION_SECONDS
-            if self._queues:
+            if self._count:
                 self._schedule()
 
     def check_invariants(self) -> None:

@@ -11,14 +11,15 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from esker.node.activity.call_log import Abandoned, log
+from esker.node.activity.call_log import Abandoned, Call, log
 from esker.node.activity.observer import Observer
-from esker.node.runtime.callbacks import Cancel, TimedDone
+from esker.node.runtime.callbacks import Cancel
 from esker.node.runtime.memory import Account, Hold
+from esker.node.runtime.sessions import Sink
 from esker.node.server.counters import ApiCounters
 from esker.node.server.routes import Route
 from esker.node.services.gate import Gate
-from esker.node.services.methods import Credentials, Sink
+from esker.node.services.methods import Credentials
 from esker.protocol.errors import RequestError
 from esker.protocol.fields import wire_size
 from esker.protocol.status import LeaderNeeded, MalformedMessage, MessageTooLarge
@@ -31,7 +32,16 @@ CALL_BYTES: Final = 3072
 """The memory of a unary RPC in progress, including a request of up to `_INCLUDED_BYTES`."""
 _INCLUDED_BYTES: Final = 1024
 
-Reply = Callable[[object], int]
+
+class Reply:
+    """Sends the response of a unary RPC. This one drops it, for a call that has been abandoned."""
+
+    def respond(self, result: object) -> int:
+        """Send the response or an error, and return its size."""
+        return 0
+
+
+_IGNORE: Final = Reply()
 
 
 class Calls:
@@ -97,29 +107,19 @@ class Calls:
                 raise MessageTooLarge(size, limit)
 
 
-class UnaryCall(TimedDone):
-    """One unary RPC. `reply` is called once with the response or an error, unless the call is
-    abandoned first. It returns the size of what it sends.
+class UnaryCall(Call):
+    """One unary RPC. `reply` gets the response or an error, unless the call is abandoned first.
 
     The call is charged to `account` until the member lets go of the request. That can be after the
     client has left, because a proposal cannot be taken back.
 
-    The public attributes are those of `node.activity.call_log.Call`. `_calls` is set from the start
-    of the call until the observer has seen it end.
+    `_calls` is set from the start of the call until the observer has seen it end.
     """
-
-    __slots__ = (
-        *("_calls", "_cancel", "_credentials", "_hold", "_overhead", "_reply", "_seconds"),
-        *("account", "arrived", "began", "method", "request", "size", "user"),
-    )
 
     def __init__(
         self, account: Account, credentials: Credentials, reply: Reply, arrived: float
     ) -> None:
-        self.account = account
-        self.arrived = arrived
-        self.proposed = self.executing = None
-        self.request: Any = None
+        super().__init__("", account, arrived)
         self._credentials = credentials
         self._reply: Reply | None = reply
         self._cancel: Cancel | None = None
@@ -131,11 +131,11 @@ class UnaryCall(TimedDone):
     def begin(self, calls: Calls, route: Route, body: bytes, *, caught_up: bool = False) -> None:
         """Call the method. `caught_up`: this member has already waited for `Gate.catch_up`."""
         credentials, hold = self._credentials, self._hold
-        if self._reply is _ignore:
+        if self._reply is _IGNORE:
             self._release()
             return
         self._calls, self.began = calls, calls.now()
-        self.method, self.user = route.method.rpc.name, credentials.common_name
+        self.method, self.user = route.method.name, credentials.common_name
         self._seconds = route.method.seconds
         self.size = size = len(body)
         if size > _INCLUDED_BYTES:
@@ -150,7 +150,7 @@ class UnaryCall(TimedDone):
             if size > calls.message_bytes_max:
                 calls.check_size(request, body)
             try:
-                caller = calls.gate.admit(route.method.rpc.access, credentials)
+                caller = calls.gate.admit(route.method.access, credentials)
             except RequestError:
                 self.user = calls.gate.user_of(credentials)
                 route.method.check(request)
@@ -173,9 +173,9 @@ class UnaryCall(TimedDone):
         reply = self._reply
         assert reply is not None, "a request got two responses"
         self._release()
-        if reply is not _ignore:
+        if reply is not _IGNORE:
             self._reply = self._cancel = None
-        self._observe(result, reply(result))
+        self._observe(result, reply.respond(result))
         if isinstance(result, RequestError):
             # Its frames refer to the request and, often, to the error. Such a cycle would keep
             # megabytes per rejected call until the next garbage collection.
@@ -187,9 +187,7 @@ class UnaryCall(TimedDone):
             now = calls.now()
             try:
                 calls.observer.ended(self, result, sent_bytes, now)
-            except (
-                Exception
-            ):  # This runs while entries are applied, where it would stop the member.
+            except Exception:  # While entries are applied, it would stop the member.
                 log.exception("could not observe a call of %s", self.method)
             if self._seconds is not None:
                 self._seconds.observe(now - self.began)
@@ -205,15 +203,10 @@ class UnaryCall(TimedDone):
     def abandon(self) -> None:
         """Give up, because the client has gone. The request may still take effect."""
         if self._reply is not None:
-            self._reply, started = _ignore, self._calls is not None
+            self._reply, started = _IGNORE, self._calls is not None
             cancel, self._cancel = self._cancel, None
             if cancel is not None:
                 self._observe(Abandoned(), 0)
                 cancel()
             if cancel is not None or not started:
                 self._release()
-
-
-def _ignore(_result: object) -> int:
-    """Take the place of `reply` in an abandoned call."""
-    return 0

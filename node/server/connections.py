@@ -19,7 +19,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-from mypy_extensions import mypyc_attr
+from mypy_extensions import mypyc_attr, trait
 
 from esker.node.net.tls_listener import TlsListener
 from esker.node.runtime.memory import Account, Hold, MemoryBudget
@@ -49,7 +49,7 @@ _FLUSH_SECONDS: Final = 0.05
 _FLUSH_POLL_SECONDS: Final = 0.001
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
+@trait
 class Exchange:
     """A request in progress and its response. The connection tells it when the client reads slowly
     or disconnects. An exchange that responds in one piece only needs `abandon`.

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from esker.node.services.methods import Method
-from esker.protocol.rpcs import Kind
 
 VERSIONS_MAX: Final = 50
 """The maximum number of version labels. A client can send any string as its version."""
@@ -31,6 +30,6 @@ class ApiCounters:
         self.versions: dict[tuple[str, str], int] = {}
 
     def count_version(self, method: Method, version: str) -> None:
-        call = "unary" if method.rpc.kind is Kind.UNARY else "stream", version[:VERSION_LENGTH_MAX]
+        call = "unary" if method.is_unary else "stream", version[:VERSION_LENGTH_MAX]
         if call in self.versions or len(self.versions) < VERSIONS_MAX:
             self.versions[call] = self.versions.get(call, 0) + 1

@@ -10,13 +10,14 @@ from typing import Any
 from esker.node.apply.requests import Caller
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.runtime.callbacks import Cancel
+from esker.node.runtime.sessions import Session, Sink
 from esker.node.server.calls import Calls
 from esker.node.server.routes import Route
-from esker.node.services.methods import Credentials, Sink
+from esker.node.services.methods import Credentials
 from esker.protocol.messages import SnapshotResponse
 
 
-class ResponseSession:
+class ResponseSession(Session):
     """Calls the method with the first request, and sends the responses that it yields."""
 
     def __init__(self, sink: Sink, calls: Calls, route: Route, credentials: Credentials) -> None:
@@ -27,12 +28,12 @@ class ResponseSession:
         self._resumed = asyncio.Event()
         self._cancel: Cancel | None = None
 
-    def receive(self, request: Any) -> None:
+    def receive(self, message: Any) -> None:
         if self._cancel is None:
             method = self._route.method
-            method.check(request)
-            caller = self._calls.gate.admit(method.rpc.access, self._credentials)
-            responses = method.handler(request, caller)
+            method.check(message)
+            caller = self._calls.gate.admit(method.access, self._credentials)
+            responses = method.handler(message, caller)
             self._cancel = self._calls.spawn(self._send_all(responses, caller), self._ended)
 
     async def _send_all(self, responses: AsyncGenerator[Any, None], caller: Caller) -> None:
@@ -42,7 +43,7 @@ class ResponseSession:
                 if not is_admitted:
                     # A lagging member may have installed a state with authentication since the
                     # request arrived, and a snapshot would be a copy of that state.
-                    self._calls.gate.admit(self._route.method.rpc.access, self._credentials)
+                    self._calls.gate.admit(self._route.method.access, self._credentials)
                     is_admitted = True
                 self._sink.send(self._split(response))
                 while self._sink.full:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import cached_property
 from typing import Any, Protocol
 
 from esker.mvcc.kv import Notice, WatchMessage
@@ -29,33 +28,43 @@ class Codec(Protocol):
     def frame_in_chunks(self, response: WatchMessage) -> list[bytes]: ...
 
 
+class _Functions:
+    def __init__(self, method: Method, codec: Codec) -> None:
+        response = method.sends or method.rpc.response
+        self.decode, self.encode = codec.decoder(method.rpc.request), codec.encoder(response)
+        self.frame, self.slices = codec.framer(response), codec.slicer(response)
+
+
 class Route:
     """An API method with the functions for its messages in one format.
 
-    `frame` encodes a response as one message of a stream, and `slices` encodes a long response in
-    steps. The functions are built on first use, which keeps them out of the member's startup time.
+    They are built on first use, which keeps them out of the member's startup time.
     """
 
     def __init__(self, method: Method, codec: Codec) -> None:
         self.method = method
         self.codec = codec
-        self._response = method.sends or method.rpc.response
+        self._functions: _Functions | None = None
 
-    @cached_property
-    def decode(self) -> Callable[[bytes], Any]:
-        return self.codec.decoder(self.method.rpc.request)
+    def _get(self) -> _Functions:
+        if self._functions is None:
+            self._functions = _Functions(self.method, self.codec)
+        return self._functions
 
-    @cached_property
-    def encode(self) -> Callable[[Any], bytes]:
-        return self.codec.encoder(self._response)
+    def decode(self, body: bytes) -> Any:
+        return self._get().decode(body)
 
-    @cached_property
-    def frame(self) -> Callable[[Any], bytes]:
-        return self.codec.framer(self._response)
+    def encode(self, response: object) -> bytes:
+        return self._get().encode(response)
 
-    @cached_property
-    def slices(self) -> Callable[[Any], Any] | None:
-        return self.codec.slicer(self._response)
+    def frame(self, response: object) -> bytes:
+        """Encode a response as one message of a stream."""
+        return self._get().frame(response)
+
+    def slices(self, response: object) -> Any:
+        """Return the steps that encode a long response, and None for a short one."""
+        slices = self._get().slices
+        return None if slices is None else slices(response)
 
 
 def routes_of(methods: Iterable[Method], codec: Codec) -> dict[str, Route]:

@@ -3,7 +3,7 @@
     client ──► messages ──► Session.receive          Sink.send ──► encoded messages ──► client
 
 The service creates a session for each stream, and `Stream` is that session's sink
-(`node.services.methods`). Subclasses do the writing for gRPC, HTTP and WebSockets.
+(`node.runtime.sessions`). Subclasses do the writing for gRPC, HTTP and WebSockets.
 
 An HTTP body or WebSocket frame holds a sequence of JSON messages. If the first one is malformed,
 the stream is rejected. As in etcd, a later malformed message is ignored along with everything after
@@ -12,24 +12,22 @@ it, and the stream stays open.
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from abc import abstractmethod
+from collections.abc import Iterator
 from functools import partial
 from math import inf
 from typing import Any, Final
 
-from mypy_extensions import mypyc_attr
-
 from esker.mvcc.kv import Notice, WatchMessage
-from esker.node.activity.call_log import Abandoned
+from esker.node.activity.call_log import Abandoned, Call
 from esker.node.codec.json_text import split_messages
 from esker.node.runtime.memory import Account
+from esker.node.runtime.sessions import Session, Sink
 from esker.node.server.calls import Calls
 from esker.node.server.connections import WRITE_TIMEOUT_SECONDS, Exchange
 from esker.node.server.response_session import ResponseSession
 from esker.node.server.routes import Route
-from esker.node.services.methods import Credentials, Session
+from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from esker.protocol.messages import EmptyMessage
 from esker.protocol.rpcs import Kind
@@ -43,23 +41,7 @@ and copying them would stall the event loop.
 """
 
 
-@dataclass(slots=True)
-class _Observed:
-    """A stream as a `node.activity.call_log.Call`."""
-
-    method: str
-    account: Account
-    arrived: float
-    began: float
-    user: str = ""
-    request: Any = field(default_factory=EmptyMessage)
-    size: int = 0
-    proposed: float | None = None
-    executing: float | None = None
-
-
-@mypyc_attr(allow_interpreted_subclasses=True)
-class Stream(Exchange, ABC):
+class Stream(Sink, Exchange):
     """Passes the client's messages to the session, and the session's responses to the client.
 
     - `_messages`: the messages that the session has not received yet.
@@ -71,22 +53,17 @@ class Stream(Exchange, ABC):
     - `_overhead`: what the stream has charged to its account.
     """
 
-    __slots__ = (
-        *("_account", "_calls", "_closed", "_finished", "_last", "_malformed", "_messages"),
-        *("_observed", "_overhead", "_received", "_route", "_session", "full"),
-    )
-
     def __init__(self, calls: Calls, route: Route, account: Account) -> None:
         self._calls = calls
         self._account = account
         self._route = route
-        now = calls.now()
-        self._observed = _Observed(route.method.rpc.name, account, now, now)
+        self._is_duplex = route.method.rpc.kind is Kind.DUPLEX
+        self._observed = Call(route.method.name, account, calls.now())
+        self._observed.request = EmptyMessage()
         self._messages: Iterator[bytes] = iter(())
         self._last = self._received = self._malformed = False
         self._finished = self._closed = False
         self._overhead = 0
-        self.full = False
         self._session: Session = _NO_SESSION
 
     def begin(self, credentials: Credentials, body: bytes = b"", *, last: bool = False) -> None:
@@ -116,7 +93,7 @@ class Stream(Exchange, ABC):
                 # An open stream survives an election, so the session must not check again.
                 # `Calls.sweep` ends the stream if the election has no winner.
                 self._calls.needing_leader[self] = None
-                credentials = credentials._replace(needs_leader=False)
+                credentials = Credentials(credentials.token, credentials.common_name)
             if route.method.rpc.kind is Kind.SERVER_STREAM:
                 self._session = ResponseSession(self, self._calls, route, credentials)
             else:
@@ -168,7 +145,10 @@ class Stream(Exchange, ABC):
             self._charge(len(body))  # The method keeps its request.
         self._received = True
         self._calls.observer.received(self._observed, message)
-        self._guarded(self._session.receive, message)
+        try:
+            self._session.receive(message)
+        except Exception as error:
+            self.finish(error)
         return True
 
     def _reject_message(self, error: MalformedMessage) -> None:
@@ -180,16 +160,12 @@ class Stream(Exchange, ABC):
     def _end_of_messages(self) -> None:
         if self._finished:
             return
-        if self._last:
-            self._last = False
-            self._guarded(self._session.end_of_input)
-        else:
+        if not self._last:
             self._request_more()
-
-    def _guarded(self, call: Callable[..., None], *arguments: object) -> None:
-        """Call a method of the session. An exception ends the stream with that error."""
+            return
+        self._last = False
         try:
-            call(*arguments)
+            self._session.end_of_input()
         except Exception as error:
             self.finish(error)
 
@@ -201,7 +177,7 @@ class Stream(Exchange, ABC):
 
     @property
     def endless(self) -> bool:
-        return self._route.method.rpc.kind is Kind.DUPLEX
+        return self._is_duplex
 
     @property
     def write_timeout(self) -> float:
@@ -234,7 +210,7 @@ class Stream(Exchange, ABC):
 
     # -- `Sink`
 
-    def send(self, responses: Sequence[Any]) -> None:
+    def send(self, responses: list[Any], now: bool = False) -> None:
         if not (self._finished or self._closed):
             messages = []
             for response in responses:
@@ -243,11 +219,11 @@ class Stream(Exchange, ABC):
                     messages += self._route.codec.frame_in_chunks(response)
                 else:
                     messages.append(self._route.frame(response))
-            size = sum(map(len, messages))
+            size = sum(len(message) for message in messages)
             self._calls.counters.sent_bytes += size
             if self._calls.observer.traffic is not None:
                 self._calls.observer.sent(self._observed, responses, size)
-            self._write(messages)
+            self._write(messages, now)
 
     def encode_ahead(self, notice: Notice) -> bool:
         return self._route.codec.encode_ahead(notice)
@@ -284,8 +260,8 @@ class Stream(Exchange, ABC):
     # -- implemented for each protocol
 
     @abstractmethod
-    def _write(self, messages: list[bytes]) -> None:
-        """Write encoded messages."""
+    def _write(self, messages: list[bytes], now: bool) -> None:
+        """Write encoded messages. See `Sink.send` for `now`."""
 
     @abstractmethod
     def _write_end(self) -> None:
@@ -304,16 +280,5 @@ class Stream(Exchange, ABC):
         """Remove this stream, which has ended, from its connection."""
 
 
-class _NoSession:
-    """Stands in for the session before a stream is accepted and after it has ended."""
-
-    def receive(self, message: object) -> None: ...
-
-    def end_of_input(self) -> None: ...
-
-    def resume(self) -> None: ...
-
-    def close(self) -> None: ...
-
-
-_NO_SESSION: Final = _NoSession()
+_NO_SESSION: Final = Session()
+"""Stands in for the session before a stream is accepted and after it has ended."""

@@ -11,14 +11,14 @@ from contextlib import aclosing, suppress
 
 from esker.mvcc.errors import Compacted
 from esker.mvcc.kv import WatchOptions
-from esker.node.activity.call_log import Unchanged
 from esker.node.apply.requests import Caller
+from esker.node.apply.responses import Unchanged
 from esker.node.auth.access import AccessControl
 from esker.node.kv.watches import Watches
 from esker.node.services.claims import Claims, deletion, queue_of, while_claimed
 from esker.protocol import messages as m
 from esker.protocol.errors import ClaimFailed
-from esker.protocol.kv import EventType, KeyValue
+from esker.protocol.kv import KeyValue
 
 
 class ElectionService:
@@ -96,7 +96,7 @@ class ElectionService:
                 async for notice in notices:
                     self._access.check_range(caller, leader.key, b"")
                     for event in notice.events:
-                        if event.type == EventType.DELETE:
+                        if event.row is None:
                             return
                         yield event.kv
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
-from typing import assert_never
+from typing import Any, assert_never
 
 from esker.node.apply.requests import Caller
 from esker.node.auth.access import AccessControl
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Done
 from esker.node.services.methods import Credentials
-from esker.protocol.errors import RequestError
+from esker.protocol.errors import RequestError, UnsupportedForLearner
 from esker.protocol.rpcs import Access
 from esker.protocol.status import LeaderNeeded
 
@@ -56,6 +57,16 @@ class Gate:
         if not self._consensus.leader:
             raise LeaderNeeded
 
+    def for_voters(self, handler: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a handler to raise UnsupportedForLearner on a learner."""
+
+        def handle(*arguments: Any) -> Any:
+            if self._consensus.is_learner:
+                raise UnsupportedForLearner
+            return handler(*arguments)
+
+        return handle
+
     def user_of(self, credentials: Credentials) -> str:
         """Return the name to report a client under, whether or not it is admitted. May be empty."""
         if self._access.enabled:
@@ -66,7 +77,8 @@ class Gate:
     def is_user(self, credentials: Credentials) -> bool:
         """Return whether authentication is enabled and `credentials` are those of a user."""
         try:
-            return self.admit(Access.USER, credentials._replace(needs_leader=False)) is not None
+            patient = Credentials(credentials.token, credentials.common_name)
+            return self.admit(Access.USER, patient) is not None
         except RequestError:
             return False
 

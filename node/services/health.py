@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from esker.node.apply.requests import Caller
 from esker.node.runtime.callbacks import Done
-from esker.node.services.methods import Credentials, Method, Sink
+from esker.node.runtime.sessions import Session, Sink
+from esker.node.services.methods import Credentials, Method
 from esker.protocol.messages import HealthCheckRequest, HealthCheckResponse, ServingStatus
 from esker.protocol.rpcs import Access, Kind, Rpc
 from esker.protocol.status import NOT_FOUND, RequestFailed
@@ -20,24 +21,15 @@ def check(request: HealthCheckRequest, _caller: Caller, done: Done) -> None:
     done(HealthCheckResponse(ServingStatus.SERVING))
 
 
-class HealthWatch:
+class HealthWatch(Session):
     """The session of `Health/Watch`. It sends one response, because the status never changes."""
 
     def __init__(self, sink: Sink, _credentials: Credentials) -> None:
         self._sink = sink
 
-    def receive(self, request: HealthCheckRequest) -> None:
-        status = ServingStatus.SERVICE_UNKNOWN if request.service else ServingStatus.SERVING
+    def receive(self, message: HealthCheckRequest) -> None:
+        status = ServingStatus.SERVICE_UNKNOWN if message.service else ServingStatus.SERVING
         self._sink.send([HealthCheckResponse(status)])
-
-    def end_of_input(self) -> None:
-        """Stay open: the client is waiting for changes."""
-
-    def resume(self) -> None:
-        """There are no more responses."""
-
-    def close(self) -> None:
-        """There is nothing to release."""
 
 
 def health_methods() -> list[Method]:

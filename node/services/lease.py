@@ -20,8 +20,9 @@ from esker.node.auth.access import AccessControl
 from esker.node.lease.renewal import BATCH_MAX, Leases
 from esker.node.replication.consensus import Consensus
 from esker.node.runtime.callbacks import Cancel, Done, wait_for_result
+from esker.node.runtime.sessions import Session, Sink
 from esker.node.services.gate import Gate
-from esker.node.services.methods import Credentials, Sink
+from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import Checkpoint, RequestTasks
 from esker.protocol.errors import ApplyError, UnsupportedForLearner
 from esker.protocol.messages import (
@@ -171,7 +172,7 @@ class LeaseService:
             self._access.check_lease(caller, lease_id)
 
 
-class KeepAliveStream:
+class KeepAliveStream(Session):
     """One keep-alive stream. Each message renews a lease, and the responses are in request order.
 
     The leader responds immediately. A follower forwards all queued renewals in one batch, so they

@@ -4,8 +4,8 @@ the lock until it is deleted or its lease expires.
 
 from __future__ import annotations
 
-from esker.node.activity.call_log import Unchanged
 from esker.node.apply.requests import Caller
+from esker.node.apply.responses import Unchanged
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.claims import Claims
 from esker.node.services.kv import Kv

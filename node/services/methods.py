@@ -7,8 +7,7 @@
 - `caller`: the authenticated user, or None while authentication is disabled.
 - `done`: the callback for the response or an error.
 - `cancel`: called if the client disconnects first.
-- `session`: receives the requests of one stream.
-- `sink`: sends a session's responses to the client.
+- `session`, `sink`: see `node.runtime.sessions`.
 
 A unary handler either raises or calls `done` exactly once. It can also be a coroutine function
 `handler(request, caller)`, which `node.services.table` wraps. Handlers never encode messages: the
@@ -17,34 +16,33 @@ connection chooses the codec.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import Any, Final
+
+from mypy_extensions import mypyc_attr
 
 from esker.node.runtime.histograms import Histogram
-from esker.protocol.rpcs import Rpc
+from esker.protocol.rpcs import Kind, Rpc
 from esker.protocol.status import OK, ErrorStatus, status_of
-
-if TYPE_CHECKING:
-    from esker.mvcc.kv import Notice
+from esker.protocol.value import Value
 
 
-class Credentials(NamedTuple):
+@mypyc_attr(acyclic=True)
+class Credentials(Value):
     """What a client presents with a request.
 
     `token` comes from Authenticate, and `common_name` from a verified certificate. Either may be
     empty. With `needs_leader`, the client prefers an error to waiting long for a leader.
     """
 
-    token: str = ""
-    common_name: str = ""
-    needs_leader: bool = False
+    def __init__(self, token: str = "", common_name: str = "", needs_leader: bool = False) -> None:
+        self.token, self.common_name, self.needs_leader = token, common_name, needs_leader
 
 
-ANONYMOUS = Credentials()
+ANONYMOUS: Final = Credentials()
 
 
-@dataclass(slots=True, eq=False, repr=False)
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Method:
     """An RPC as one member serves it, with its counters for /metrics.
 
@@ -56,50 +54,21 @@ class Method:
     - `seconds`: call latencies, if the member records them.
     """
 
-    rpc: Rpc[Any, Any]
-    handler: Callable[..., Any]
-    check: Callable[[Any], None] = lambda request: None
-    status_of: Callable[[BaseException], ErrorStatus] = status_of
-    sends: type | None = None
-    started: int = 0
-    handled: dict[int, int] = field(default_factory=lambda: {OK: 0})
-    seconds: Histogram | None = None
+    def __init__(
+        self,
+        rpc: Rpc[Any, Any],
+        handler: Callable[..., Any],
+        *,
+        check: Callable[[Any], None] = lambda request: None,
+        sends: type | None = None,
+    ) -> None:
+        self.rpc, self.handler, self.check, self.sends = rpc, handler, check, sends
+        self.name, self.access, self.is_unary = rpc.name, rpc.access, rpc.kind is Kind.UNARY
+        self.status_of: Callable[[BaseException], ErrorStatus] = status_of
+        self.started = 0
+        self.handled = {OK: 0}
+        self.seconds: Histogram | None = None
 
     def count(self, code: int) -> None:
         """Count a call that has ended with `code`."""
         self.handled[code] = self.handled.get(code, 0) + 1
-
-
-class Sink(Protocol):
-    """Sends a session's responses. Does nothing after `finish` or a disconnect."""
-
-    @property
-    def full(self) -> bool:
-        """Whether the client is falling behind. Responses sent anyway pile up in memory, so a
-        session should wait for `Session.resume` if it can.
-        """
-
-    def send(self, responses: Sequence[Any]) -> None:
-        """Send each response as its own message, all in one write."""
-
-    def encode_ahead(self, notice: Notice) -> bool:
-        """Encode a slice of a notice's events ahead of `send`. Return True once all are encoded."""
-
-    def finish(self, error: Exception | None = None) -> None:
-        """End the stream, with `error` as its last message."""
-
-
-class Session(Protocol):
-    """Serves one stream of requests."""
-
-    def receive(self, message: Any) -> None:
-        """Handle the next request. An exception ends the stream."""
-
-    def end_of_input(self) -> None:
-        """The client will send no more requests, but is still reading."""
-
-    def resume(self) -> None:
-        """The sink is no longer full."""
-
-    def close(self) -> None:
-        """Release everything. Called exactly once, even after `Sink.finish`."""

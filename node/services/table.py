@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import replace
 from inspect import iscoroutinefunction
-from typing import Any
 
 from esker.mvcc.kv import WatchMessage
-from esker.node.replication.consensus import Consensus
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
 from esker.node.runtime.histograms import call_seconds
@@ -17,6 +14,7 @@ from esker.node.services.auth import AuthService
 from esker.node.services.cluster import ClusterService
 from esker.node.services.describe import DescribeService
 from esker.node.services.election import ElectionService
+from esker.node.services.gate import Gate
 from esker.node.services.jobs import JobService
 from esker.node.services.kv import Kv
 from esker.node.services.lease import KeepAliveStream, LeaseService
@@ -30,7 +28,7 @@ from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 from esker.protocol import rpcs
-from esker.protocol.errors import NoSpace, UnsupportedForLearner
+from esker.protocol.errors import NoSpace
 from esker.protocol.status import ErrorInfo, ErrorStatus, opaque_status
 
 
@@ -120,29 +118,27 @@ def bind(
     return methods
 
 
-def completed(
+def complete(
     method: Method,
-    consensus: Consensus,
+    gate: Gate,
     tasks: RequestTasks,
     *,
     facts: Callable[[], dict[str, str]],
     timed: bool,
-) -> Method:
-    """Return a copy of `method` with its handler wrapped for the connections to call.
+) -> None:
+    """Wrap the handler of `method` for the connections to call.
 
     `facts()` describes what fills the database. With `timed`, unary calls record their latency.
     """
-    handler, seconds = method.handler, None
-    if iscoroutinefunction(handler):
-        handler = tasks.handler(handler)
+    if iscoroutinefunction(method.handler):
+        method.handler = tasks.handler(method.handler)
     if not method.rpc.on_learner:
-        handler = _voters_only(consensus, handler)
-    if timed and method.rpc.kind is rpcs.Kind.UNARY:
-        seconds = call_seconds()
+        method.handler = gate.for_voters(method.handler)
+    if timed and method.is_unary:
+        method.seconds = call_seconds()
     # etcd serves these through an internal client, so their errors lose their code.
     is_opaque = method.rpc.service in ("Lock", "Election")
-    status_of = _explained(opaque_status if is_opaque else method.status_of, facts)
-    return replace(method, handler=handler, status_of=status_of, seconds=seconds)
+    method.status_of = _explained(opaque_status if is_opaque else method.status_of, facts)
 
 
 def _explained(
@@ -157,14 +153,3 @@ def _explained(
         return found
 
     return explained
-
-
-def _voters_only(consensus: Consensus, handler: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a handler to raise UnsupportedForLearner on a learner."""
-
-    def handle(*arguments: Any) -> Any:
-        if consensus.is_learner:
-            raise UnsupportedForLearner
-        return handler(*arguments)
-
-    return handle

@@ -8,8 +8,9 @@ from typing import Final
 from esker.mvcc.kv import WatchOptions
 from esker.node.apply.requests import Caller, Identity
 from esker.node.auth.access import AccessControl
-from esker.node.kv.watches import Watches
-from esker.node.services.methods import Credentials, Sink
+from esker.node.kv.watches import Receiver, Watches
+from esker.node.runtime.sessions import Sink
+from esker.node.services.methods import Credentials
 from esker.protocol.errors import ApplyError, InvalidAuthToken
 from esker.protocol.messages import FilterType, WatchCreateRequest, WatchRequest
 from esker.protocol.status import CODE_NAMES, status_of
@@ -17,9 +18,9 @@ from esker.protocol.status import CODE_NAMES, status_of
 _AUTH_DISABLED: Final = -1
 
 
-class WatchSession:
+class WatchSession(Receiver):
     """One watch stream. Permissions are checked when a watcher is created, and again for all
-    watchers whenever users or roles change.
+    watchers whenever users or roles change. The watchers outlast the end of the client's input.
 
     - `_caller`: the user who created the latest watcher.
     - `_auth_revision`: the auth revision of the last check.
@@ -49,9 +50,6 @@ class WatchSession:
             self.stream.cancel(message.cancel_request.watch_id)
         elif message.progress_request is not None:
             self.stream.request_progress()
-
-    def end_of_input(self) -> None:
-        """Keep the watchers: the client still reads their events."""
 
     def resume(self) -> None:
         self._subscription.resume()
@@ -85,19 +83,19 @@ class WatchSession:
     def full(self) -> bool:
         return self._sink.full
 
-    def flush(self) -> None:
+    def flush(self, is_last: bool) -> None:
         """Send the next responses. The events of a very large transaction are encoded first, one
         slice per call, and stay in the queue until the last slice.
         """
-        if self._auth_revision != self._current_auth_revision():
-            self._auth_revision = self._current_auth_revision()
+        if (revision := self._current_auth_revision()) != self._auth_revision:
+            self._auth_revision = revision
             self._unchecked = iter(self.stream.watch_ids())
         if self._unchecked is not None and not self._recheck(self._unchecked):
             self._subscription.mark()
-        elif all(map(self._sink.encode_ahead, self.stream.large_notices())):
+        elif all(self._sink.encode_ahead(each) for each in self.stream.large_notices()):
             responses = self.stream.take()
             if responses:
-                self._sink.send(responses)
+                self._sink.send(responses, is_last)
 
     # -- permissions
 
@@ -122,7 +120,7 @@ class WatchSession:
         return self._unchecked is None
 
     def _identify(self) -> Identity:
-        self._caller = self._access.identify(*self._credentials[:2])
+        self._caller = self._access.identify(self._credentials.token, self._credentials.common_name)
         return self._caller
 
     def _identify_again(self) -> Identity:

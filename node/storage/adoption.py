@@ -47,7 +47,8 @@ from esker.node.runtime.failpoint import Hit, ignore
 from esker.node.storage.damage import WAL_BYTES, read_note, write_note
 from esker.objects.units import human_bytes
 from esker.protocol.messages import Member
-from esker.raft.core.types import HardState, Snapshot
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.wal import Wal
 

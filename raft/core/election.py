@@ -148,7 +148,7 @@ def on_vote_request(raft: Raft, message: Message) -> None:
         raft.send(vote_rejection(raft, kind, message.sender))
 
 
-def vote_rejection(raft: Raft, kind: MessageType, to: int) -> Message:
+def vote_rejection(raft: Raft, kind: int, to: int) -> Message:
     """A vote rejection, which also carries this member's commit index (see `learn_commit`)."""
     committed = raft.log.committed
     return Message(

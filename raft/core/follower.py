@@ -30,7 +30,9 @@ def forward_read(raft: Raft, token: int) -> None:
     if raft.leader == NONE:
         raft.note(f"read {token} dropped: no leader")
         return
-    raft.send(Message(type=MessageType.READ_INDEX, to=raft.leader, context=token))
+    raft.send(
+        Message(type=MessageType.READ_INDEX, to=raft.leader, log_term=raft.term, context=token)
+    )
 
 
 def forward_transfer(raft: Raft, target: int) -> None:
@@ -94,9 +96,11 @@ def on_append(raft: Raft, message: Message) -> None:
 
     Raises Diverged if the leader has committed an entry that contradicts this log.
     """
-    raft.follow(message.sender)
+    leader, entries = message.sender, message.entries
+    previous, previous_term = message.index, message.log_term
+    raft.follow(leader)
     log = raft.log
-    if index := log.find_divergence(message.index, message.log_term, message.entries):
+    if index := log.find_divergence(previous, previous_term, entries):
         if index <= message.commit:
             raise _diverged(raft, index)
         # The sender may only be a deposed leader: we can apply entries that a later leader has
@@ -104,27 +108,26 @@ def on_append(raft: Raft, message: Message) -> None:
         # sender commit nor trust its read indexes.
         raft.disputed_term = raft.term
         return
-    if message.index < log.committed:
-        # A stale append: entries after `message.index` are already committed here.
-        _acknowledge(raft, message.sender, log.committed)
+    if previous < log.committed:
+        # A stale append: entries after `previous` are already committed here.
+        _acknowledge(raft, leader, log.committed)
         return
-    last = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
+    last = log.maybe_append(previous, previous_term, entries, message.commit)
     if last is not None:
         if message.context != NOTICE:
-            _acknowledge(raft, message.sender, last)
+            _acknowledge(raft, leader, last)
         return
-    hint = min(message.index, log.last_index())
-    hint, hint_term = log.find_conflict_by_term(hint, message.log_term)
+    hint, hint_term = log.find_conflict_by_term(min(previous, log.last_index()), previous_term)
     raft.note(
-        f"rejected an append after {message.index} of term {message.log_term}, "
+        f"rejected an append after {previous} of term {previous_term}, "
         f"may match at {hint} of term {hint_term}"
     )
     raft.send(
         Message(
             type=MessageType.APPEND_RESPONSE,
-            to=message.sender,
+            to=leader,
             term=raft.term,
-            index=message.index,
+            index=previous,
             reject=True,
             reject_hint=hint,
             log_term=hint_term,

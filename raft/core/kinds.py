@@ -1,15 +1,16 @@
-"""The core's enumerations. They are apart from its Structs, so that they can be compiled."""
+"""The core's enumerations. Those that are decoded from the wire are plain integers."""
 
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Final
 
 
-class EntryType(IntEnum):
+class EntryType:
     """The kind of data in an entry."""
 
-    NORMAL = 0
-    CONF_CHANGE = 1
+    NORMAL: Final = 0
+    CONF_CHANGE: Final = 1
 
 
 class Role(IntEnum):
@@ -21,20 +22,20 @@ class Role(IntEnum):
     LEADER = 3
 
 
-class MessageType(IntEnum):
+class MessageType:
     """These numbers are part of the wire format: add new ones at the end, and never reuse one."""
 
-    PROPOSE = 1
-    APPEND = 2
-    APPEND_RESPONSE = 3
-    HEARTBEAT = 4
-    HEARTBEAT_RESPONSE = 5
-    VOTE = 6
-    VOTE_RESPONSE = 7
-    PRE_VOTE = 8
-    PRE_VOTE_RESPONSE = 9
-    SNAPSHOT = 10
-    READ_INDEX = 11
-    READ_INDEX_RESPONSE = 12
-    TRANSFER_LEADER = 13
-    TIMEOUT_NOW = 14
+    PROPOSE: Final = 1
+    APPEND: Final = 2
+    APPEND_RESPONSE: Final = 3
+    HEARTBEAT: Final = 4
+    HEARTBEAT_RESPONSE: Final = 5
+    VOTE: Final = 6
+    VOTE_RESPONSE: Final = 7
+    PRE_VOTE: Final = 8
+    PRE_VOTE_RESPONSE: Final = 9
+    SNAPSHOT: Final = 10
+    READ_INDEX: Final = 11
+    READ_INDEX_RESPONSE: Final = 12
+    TRANSFER_LEADER: Final = 13
+    TIMEOUT_NOW: Final = 14

@@ -8,7 +8,7 @@ The leader tracks each peer's replication state in a Progress (`progress.py`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from esker.raft.core import read_index
 from esker.raft.core.conf_change import decode_conf_change
@@ -23,18 +23,18 @@ from esker.raft.core.kinds import EntryType, MessageType, Role
 from esker.raft.core.message import NOTICE, Message
 from esker.raft.core.progress import Progress, ProgressState
 from esker.raft.core.raft import Raft
-from esker.raft.core.storage import entries_bytes
+from esker.raft.core.storage import entries_bytes, payload_bytes
 from esker.raft.core.types import NONE, Entry
 
 # --- proposals
 
 
-def propose_data(raft: Raft, data: Sequence[bytes]) -> None:
+def propose_data(raft: Raft, data: list[bytes]) -> None:
     """Append one entry per item of `data`.
 
     Raises ProposalDropped, leaving the log unchanged, if the leader is not accepting proposals.
     """
-    _admit(raft, sum(map(len, data)))
+    _admit(raft, sum(len(each) for each in data))
     term = raft.term
     first = raft.log.last_index() + 1
     raft.log.append([Entry(term, index, 0, each) for index, each in enumerate(data, first)])
@@ -50,7 +50,7 @@ def propose_entries(raft: Raft, entries: list[Entry]) -> None:
     for entry in entries:
         if entry.type == EntryType.CONF_CHANGE:
             _check_decodable(entry.data)
-    _admit(raft, sum([len(entry.data) for entry in entries]))
+    _admit(raft, payload_bytes(entries))
     appended = []
     for index, entry in enumerate(entries, raft.log.last_index() + 1):
         kind, data = entry.type, entry.data
@@ -255,10 +255,9 @@ def _choose_spare(raft: Raft) -> None:
     the marks stay as they are.
     """
     peers, committed = raft.tracker.progress, raft.log.committed
-    lagging = [peer for peer in peers if peers[peer].match < committed and peer != raft.id]
-    if lagging:
+    if any(progress.match < committed and peer != raft.id for peer, progress in peers.items()):
         for peer, progress in peers.items():
-            progress.spare = peer in lagging
+            progress.spare = progress.match < committed and peer != raft.id
 
 
 def own_entries_durable(raft: Raft, index: int) -> None:
@@ -363,19 +362,18 @@ def on_second_leader(raft: Raft, message: Message) -> None:
 
 
 def on_append_response(raft: Raft, message: Message) -> None:
-    progress = raft.tracker.progress.get(message.sender)
+    peer, index, reject = message.sender, message.index, message.reject
+    progress = raft.tracker.progress.get(peer)
     if progress is None:
         return
-    if not message.reject and message.index > raft.log.last_index():
-        raise StepRejected(
-            f"{message.sender} acknowledges {message.index}, last index is {raft.log.last_index()}"
-        )
+    if not reject and index > raft.log.last_index():
+        raise StepRejected(f"{peer} acknowledges {index}, last index is {raft.log.last_index()}")
     progress.heard(message.commit)
-    if message.reject:
+    if reject:
         _rejected(raft, message, progress)
     else:
-        _accepted(raft, message, progress)
-    _maybe_finish_transfer(raft, message.sender, progress)
+        _accepted(raft, peer, index, progress)
+    _maybe_finish_transfer(raft, peer, progress)
     maybe_depart(raft)
 
 
@@ -394,18 +392,18 @@ def _rejected(raft: Raft, message: Message, progress: Progress) -> None:
         send_append(raft, message.sender, progress, even_empty=True)
 
 
-def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
-    probed = progress.state is ProgressState.PROBE and progress.match == message.index
-    if not progress.maybe_update(message.index) and not probed:
+def _accepted(raft: Raft, peer: int, index: int, progress: Progress) -> None:
+    probed = progress.state is ProgressState.PROBE and progress.match == index
+    if not progress.maybe_update(index) and not probed:
         return
     if progress.state is ProgressState.REPLICATE:
-        progress.free_inflights(message.index)
+        progress.free_inflights(index)
     elif progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index():
         # The peer has installed a snapshot and we still have the entries after it, so replication
         # can resume. That snapshot may be a newer one than ours, sent by an earlier leader.
-        raft.note(f"resumes replication to {message.sender} at {progress.match} after a snapshot")
+        raft.note(f"resumes replication to {peer} at {progress.match} after a snapshot")
         progress.become_replicate()
     if progress.match > raft.log.committed:
         maybe_commit(raft)
@@ -414,7 +412,8 @@ def _accepted(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def on_heartbeat_response(raft: Raft, message: Message) -> None:
-    progress = raft.tracker.progress.get(message.sender)
+    peer = message.sender
+    progress = raft.tracker.progress.get(peer)
     if progress is None:
         return
     progress.heard(message.commit)
@@ -422,9 +421,9 @@ def on_heartbeat_response(raft: Raft, message: Message) -> None:
     # Earlier appends may have been lost. The response to another one, even an empty one, shows
     # what the peer has.
     if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
-        send_append(raft, message.sender, progress, even_empty=True)
+        send_append(raft, peer, progress, even_empty=True)
     read_index.heartbeat_response(raft, message)
-    _maybe_finish_transfer(raft, message.sender, progress)
+    _maybe_finish_transfer(raft, peer, progress)
     maybe_depart(raft)
 
 

@@ -8,11 +8,11 @@ first          applied       applying    committed                last
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import deque
 
 from esker.raft.core.errors import EntriesCompacted, EntriesLost, Unavailable
+from esker.raft.core.ready import HardState
 from esker.raft.core.storage import MemoryStorage, entries_bytes, limit_bytes
-from esker.raft.core.types import Entry, HardState, Snapshot
+from esker.raft.core.types import Entry, Snapshot
 from esker.raft.core.unstable import Unstable
 
 
@@ -39,7 +39,7 @@ class RaftLog:
         self.unstable = Unstable(last + 1)
         self._max_apply_bytes = max_apply
         # (last index, bytes) of each batch that is being applied
-        self._batches: deque[tuple[int, int]] = deque()
+        self._batches: list[tuple[int, int]] = []
         self._applying_bytes = 0
 
     # --- reading
@@ -255,7 +255,7 @@ class RaftLog:
         self.applied = index
         batches = self._batches
         while batches and batches[0][0] <= index:
-            self._applying_bytes -= batches.popleft()[1]
+            self._applying_bytes -= batches.pop(0)[1]
 
     def check_invariants(self) -> None:
         assert self.applied <= self.applying <= self.committed <= self.last_index()

@@ -37,6 +37,7 @@ class Message(msgspec.Struct, array_like=True, kw_only=True):
     log_term,    APPEND: the entry preceding `entries`.  VOTE: the candidate's last entry.
     index        APPEND_RESPONSE: the index up to which the logs match, or the rejected index.
                  READ_INDEX_RESPONSE: the read index.  HEARTBEAT: `log_term` is that of `commit`.
+                 READ_INDEX: `log_term` is the sender's term, or 0 from an earlier release.
     commit       APPEND, HEARTBEAT: the leader's commit index.
                  APPEND_RESPONSE, HEARTBEAT_RESPONSE: the responder's commit index.
                  A vote or pre-vote rejection: the responder's commit index; `log_term` is its term.

@@ -11,7 +11,6 @@ SNAPSHOT   The leader is sending a snapshot, and no appends until the peer has i
 
 from __future__ import annotations
 
-from collections import deque
 from enum import IntEnum
 
 
@@ -48,7 +47,7 @@ class Progress:
         self.sent_commit = 0
         self.commit = 0
         self.spare = False
-        self.inflights: deque[tuple[int, int]] = deque()
+        self.inflights: list[tuple[int, int]] = []
         self.inflight_bytes = 0
         self.max_inflight = max_inflight
         self.max_inflight_bytes = max_inflight_bytes
@@ -93,7 +92,7 @@ class Progress:
         """Release the appends that the peer has acknowledged, up to `index`."""
         inflights = self.inflights
         while inflights and inflights[0][0] <= index:
-            _, size = inflights.popleft()
+            _, size = inflights.pop(0)
             self.inflight_bytes -= size
 
     def sent_entries(self, count: int, size: int) -> None:

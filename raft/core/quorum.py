@@ -17,7 +17,7 @@ class VoteResult(IntEnum):
     WON = 2
 
 
-def majority_committed(matches: Sequence[int]) -> int:
+def majority_committed(matches: list[int]) -> int:
     """The highest index that a majority has, given each voter's match index; 0 without voters."""
     if not matches:
         return 0

@@ -12,7 +12,6 @@ each role's message handlers, and `step` dispatches to them.
 from __future__ import annotations
 
 import sys
-from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -21,9 +20,10 @@ from esker.raft.core.kinds import MessageType, Role
 from esker.raft.core.log import RaftLog
 from esker.raft.core.message import Message
 from esker.raft.core.read_queue import ReadQueue
+from esker.raft.core.ready import ReadState
 from esker.raft.core.storage import MemoryStorage, payload_bytes
 from esker.raft.core.tracker import Tracker
-from esker.raft.core.types import NONE, Entry, Position, ReadState, Snapshot
+from esker.raft.core.types import NONE, Entry, Position, Snapshot
 
 Logger = Callable[[str], None]
 """Receives one line per notable event in the core. Individual messages are not logged."""
@@ -72,7 +72,7 @@ class Raft:
         self.tracker.restore(conf_state, self.log.last_index() + 1)
         self.reads = ReadQueue()
         self.read_states: list[ReadState] = []
-        self.restoring: deque[Snapshot] = deque()
+        self.restoring: list[Snapshot] = []
         self.messages: list[Message] = []
         self.after_append: list[Message] = []
         self.term = hard_state.term

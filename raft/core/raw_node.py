@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from esker.raft.core import election, follower, leader, read_index, step
 from esker.raft.core.conf_change import ConfChange
@@ -10,9 +10,9 @@ from esker.raft.core.config import Config
 from esker.raft.core.kinds import EntryType, Role
 from esker.raft.core.message import Message
 from esker.raft.core.raft import Logger, Raft
-from esker.raft.core.ready import AppendMark, Ready
+from esker.raft.core.ready import AppendMark, HardState, Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, SoftState
+from esker.raft.core.types import ConfState, Entry, SoftState
 
 
 class RawNode:
@@ -40,7 +40,7 @@ class RawNode:
         """Process a peer's message. On StepRejected or ProposalDropped, nothing has changed."""
         step.step(self.raft, message)
 
-    def propose(self, data: Sequence[bytes]) -> None:
+    def propose(self, data: list[bytes]) -> None:
         """Append one entry per item of `data`, or forward them all to the leader.
 
         ProposalDropped guarantees that nothing was appended or forwarded. Returning normally
@@ -142,9 +142,16 @@ class RawNode:
             or raft.append_due
             or raft.log.unstable.has_next()
             or raft.log.has_next_committed()
-            or (raft.leader, raft.role) != self._soft_state
-            or (raft.term, raft.vote, raft.log.committed) != self._hard_state
+            or self._has_new_soft_state()
+            or self._has_new_hard_state()
         )
+
+    def _has_new_soft_state(self) -> bool:
+        raft, before = self.raft, self._soft_state
+        return raft.leader != before.leader or raft.role is not before.role
+
+    def _has_new_hard_state(self) -> bool:
+        return not self._hard_state.equals(self.raft.term, self.raft.vote, self.raft.log.committed)
 
     def ready(
         self,
@@ -167,9 +174,9 @@ class RawNode:
             raft.count_committed(committed)
         soft_state = hard_state = None
         before = self._hard_state
-        if (raft.leader, raft.role) != self._soft_state:
+        if self._has_new_soft_state():
             soft_state = self._soft_state = SoftState(raft.leader, raft.role)
-        if (raft.term, raft.vote, raft.log.committed) != before:
+        if self._has_new_hard_state():
             hard_state = self._hard_state = HardState(raft.term, raft.vote, raft.log.committed)
         if entries or snapshot is not None or raft.term != self._last_mark.term:
             self._last_mark = self._mark()
@@ -180,7 +187,8 @@ class RawNode:
             entries=entries,
             must_sync=bool(entries)
             or snapshot is not None
-            or (raft.term, raft.vote) != (before.term, before.vote),
+            or raft.term != before.term
+            or raft.vote != before.vote,
             messages=raft.messages,
             messages_after_append=raft.after_append,
             committed=committed,

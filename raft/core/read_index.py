@@ -6,7 +6,8 @@ The leader confirms that it is still the leader, then gives the reader its commi
     reader ◄─ READ_INDEX_RESPONSE(token, index) leader ◄─ HEARTBEAT_RESPONSE(position) ── a quorum
 
 The reader may read its local state once it has applied `index`. Without the heartbeat round, a
-leader that has been deposed without knowing it would serve stale data.
+leader that has been deposed without knowing it would serve stale data. A follower's request names
+its term, and so counts as its response. If the two are a quorum, no round is needed.
 
 Followers acknowledge positions, which the leader assigns (see `read_queue`), rather than the
 readers' tokens. A reader may resend a token, and a late acknowledgement of the first request would
@@ -18,7 +19,7 @@ from __future__ import annotations
 from esker.raft.core.kinds import MessageType
 from esker.raft.core.message import Message
 from esker.raft.core.raft import Raft
-from esker.raft.core.types import ReadState
+from esker.raft.core.ready import ReadState
 
 
 def read_index(raft: Raft, reader: int, token: int) -> None:
@@ -73,7 +74,12 @@ def _respond(raft: Raft, reader: int, token: int, index: int) -> None:
 
 def on_leader(raft: Raft, message: Message) -> None:
     """Start a read for the follower that sent `message`."""
-    read_index(raft, message.sender, message.context)
+    reader, token = message.sender, message.context
+    is_confirmed = message.log_term == raft.term and raft.tracker.are_quorum(raft.id, reader)
+    if is_confirmed and raft.committed_in_term():
+        _respond(raft, reader, token, raft.log.committed)
+    else:
+        read_index(raft, reader, token)
 
 
 def on_response(raft: Raft, message: Message) -> None:

@@ -10,8 +10,6 @@ A read is confirmed once a quorum has echoed its position or a later one.
 
 from __future__ import annotations
 
-from collections import deque
-
 from esker.raft.core.quorum import majority_committed
 from esker.raft.core.types import ConfState
 
@@ -40,7 +38,7 @@ class ReadQueue:
 
     def __init__(self) -> None:
         self.held: list[tuple[int, int]] = []
-        self.pending: deque[PendingRead] = deque()
+        self.pending: list[PendingRead] = []
         self.position = 0
         self.echoed: dict[int, int] = {}
         self.due = False
@@ -69,9 +67,9 @@ class ReadQueue:
 
         `own` is the leader's ID; the leader implicitly confirms every read.
         """
-        known = {**self.echoed, own: self.position}
-        confirmed = majority_committed([known.get(voter, 0) for voter in conf.voters])
-        reads = []
-        while self.pending and self.pending[0].position <= confirmed:
-            reads.append(self.pending.popleft())
+        confirmed = majority_committed(
+            [self.position if voter == own else self.echoed.get(voter, 0) for voter in conf.voters]
+        )
+        count = sum(read.position <= confirmed for read in self.pending)
+        reads, self.pending = self.pending[:count], self.pending[count:]
         return reads

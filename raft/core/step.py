@@ -6,7 +6,6 @@ role, and then dispatches on role and message type.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from esker.raft.core import election, follower, leader, read_index
@@ -17,46 +16,9 @@ from esker.raft.core.message import Message
 from esker.raft.core.raft import Raft
 from esker.raft.core.types import NONE, ConfState
 
-Handler = Callable[[Raft, Message], None]
-
 FROM_LEADER: Final = {MessageType.APPEND, MessageType.HEARTBEAT, MessageType.SNAPSHOT}
 VOTE_REQUESTS: Final = {MessageType.VOTE, MessageType.PRE_VOTE}
 TERMLESS: Final = {MessageType.PROPOSE, MessageType.READ_INDEX}
-
-_CANDIDATE: dict[int, Handler] = {
-    MessageType.PROPOSE: follower.on_propose,
-    MessageType.APPEND: follower.on_append,
-    MessageType.HEARTBEAT: follower.on_heartbeat,
-    MessageType.SNAPSHOT: follower.on_snapshot,
-}
-
-HANDLERS: Final[dict[Role, dict[int, Handler]]] = {
-    Role.FOLLOWER: {
-        **_CANDIDATE,
-        MessageType.READ_INDEX_RESPONSE: read_index.on_response,
-        MessageType.TRANSFER_LEADER: follower.on_transfer_leader,
-        MessageType.TIMEOUT_NOW: election.on_timeout_now,
-    },
-    Role.PRE_CANDIDATE: {
-        **_CANDIDATE,
-        MessageType.PRE_VOTE_RESPONSE: election.on_vote_response,
-    },
-    Role.CANDIDATE: {
-        **_CANDIDATE,
-        MessageType.VOTE_RESPONSE: election.on_vote_response,
-    },
-    Role.LEADER: {
-        MessageType.PROPOSE: leader.on_propose,
-        MessageType.APPEND: leader.on_second_leader,
-        MessageType.HEARTBEAT: leader.on_second_leader,
-        MessageType.SNAPSHOT: leader.on_second_leader,
-        MessageType.APPEND_RESPONSE: leader.on_append_response,
-        MessageType.HEARTBEAT_RESPONSE: leader.on_heartbeat_response,
-        MessageType.READ_INDEX: read_index.on_leader,
-        MessageType.TRANSFER_LEADER: leader.on_transfer_leader,
-    },
-}
-"""Each role's handlers for messages of the current term. Other types are stale, and are ignored."""
 
 
 # --- a message
@@ -65,19 +27,60 @@ HANDLERS: Final[dict[Role, dict[int, Handler]]] = {
 def step(raft: Raft, message: Message) -> None:
     """Process a peer's message. On StepRejected or ProposalDropped, nothing has changed."""
     check_message(message, raft.id)
-    if message.term > raft.term:
+    kind, term = message.type, message.term
+    if term > raft.term:
         if _ignores_campaign(raft, message):
             return
         _see_higher_term(raft, message)
-    elif 0 < message.term < raft.term:
+    elif 0 < term < raft.term:
         _handle_lower_term(raft, message)
         return
-    if message.type in VOTE_REQUESTS:
+    if kind in VOTE_REQUESTS:
         election.on_vote_request(raft, message)
-        return
-    handler = HANDLERS[raft.role].get(message.type)
-    if handler is not None:
-        handler(raft, message)
+    elif raft.role is Role.LEADER:
+        _step_leader(raft, kind, message)
+    else:
+        _step_other(raft, kind, message)
+
+
+def _step_leader(raft: Raft, kind: int, message: Message) -> None:
+    """Handle a message of the current term. Other types are stale, and are ignored."""
+    match kind:
+        case MessageType.PROPOSE:
+            leader.on_propose(raft, message)
+        case MessageType.APPEND_RESPONSE:
+            leader.on_append_response(raft, message)
+        case MessageType.HEARTBEAT_RESPONSE:
+            leader.on_heartbeat_response(raft, message)
+        case MessageType.READ_INDEX:
+            read_index.on_leader(raft, message)
+        case MessageType.TRANSFER_LEADER:
+            leader.on_transfer_leader(raft, message)
+        case MessageType.APPEND | MessageType.HEARTBEAT | MessageType.SNAPSHOT:
+            leader.on_second_leader(raft, message)
+
+
+def _step_other(raft: Raft, kind: int, message: Message) -> None:
+    """The same for followers and candidates."""
+    match kind:
+        case MessageType.PROPOSE:
+            follower.on_propose(raft, message)
+        case MessageType.APPEND:
+            follower.on_append(raft, message)
+        case MessageType.HEARTBEAT:
+            follower.on_heartbeat(raft, message)
+        case MessageType.SNAPSHOT:
+            follower.on_snapshot(raft, message)
+        case MessageType.READ_INDEX_RESPONSE if raft.role is Role.FOLLOWER:
+            read_index.on_response(raft, message)
+        case MessageType.TRANSFER_LEADER if raft.role is Role.FOLLOWER:
+            follower.on_transfer_leader(raft, message)
+        case MessageType.TIMEOUT_NOW if raft.role is Role.FOLLOWER:
+            election.on_timeout_now(raft, message)
+        case MessageType.PRE_VOTE_RESPONSE if raft.role is Role.PRE_CANDIDATE:
+            election.on_vote_response(raft, message)
+        case MessageType.VOTE_RESPONSE if raft.role is Role.CANDIDATE:
+            election.on_vote_response(raft, message)
 
 
 def _ignores_campaign(raft: Raft, message: Message) -> bool:
@@ -126,22 +129,22 @@ def check_message(message: Message, own: int) -> None:
 
     The handlers rely on these checks.
     """
-    kind = message.type
+    kind, term = message.type, message.term
     if message.to != own:
         raise StepRejected(f"a message for {message.to} was delivered to {own}")
     if message.sender in (NONE, own):
         raise StepRejected(f"a message from {message.sender} was delivered to {own}")
-    if (message.term == 0) != (kind in TERMLESS):
-        raise StepRejected(f"message type {kind} of term {message.term}")
+    if (term == 0) != (kind in TERMLESS):
+        raise StepRejected(f"message type {kind} of term {term}")
     if kind == MessageType.APPEND:
-        index, term = message.index, 1
-        for entry in message.entries:
-            index += 1
-            if entry.index != index or not term <= entry.term <= message.term:
-                raise StepRejected(f"entries after {message.index} are not contiguous")
-            term = entry.term
-        if message.index < 0 or message.log_term > message.term:
-            raise StepRejected(f"append after {message.index} of term {message.log_term}")
+        previous, last_term = message.index, 1
+        for index, entry in enumerate(message.entries, previous + 1):
+            entry_term = entry.term
+            if entry.index != index or not last_term <= entry_term <= term:
+                raise StepRejected(f"entries after {previous} are not contiguous")
+            last_term = entry_term
+        if previous < 0 or message.log_term > term:
+            raise StepRejected(f"append after {previous} of term {message.log_term}")
     elif kind == MessageType.SNAPSHOT:
         if message.snapshot is None or message.snapshot.index < 1:
             raise StepRejected("a snapshot message without a snapshot")
@@ -219,5 +222,5 @@ def applied_to(raft: Raft, index: int) -> None:
     raft.log.applied_to(index)
     while raft.restoring and raft.restoring[0].index <= index:
         assert raft.role is Role.FOLLOWER, f"a {raft.role.name} restores a snapshot"
-        conf = raft.restoring.popleft().conf_state
+        conf = raft.restoring.pop(0).conf_state
         raft.tracker.restore(conf, raft.log.last_index() + 1)

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from esker.raft.core.errors import EntriesCompacted, SnapshotTemporarilyUnavailable, Unavailable
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import ConfState, Entry, Snapshot
 
 ENTRY_OVERHEAD: Final = 16
 """The approximate per-entry overhead in bytes, on the wire and on disk."""
 
 
-def entries_bytes(entries: Sequence[Entry]) -> int:
+def entries_bytes(entries: list[Entry]) -> int:
     """The size of `entries`, including ENTRY_OVERHEAD for each."""
     return payload_bytes(entries) + ENTRY_OVERHEAD * len(entries)
 
 
-def payload_bytes(entries: Sequence[Entry]) -> int:
+def payload_bytes(entries: list[Entry]) -> int:
     """The size of the entries' data alone."""
     size = 0
     for entry in entries:
@@ -100,13 +100,13 @@ class MemoryStorage:
     def set_hard_state(self, hard_state: HardState) -> None:
         self._hard_state = hard_state
 
-    def append(self, entries: Sequence[Entry]) -> None:
+    def append(self, entries: list[Entry]) -> None:
         """Append contiguous entries without a gap, replacing any from their first index on."""
-        if entries and entries[0].index < self._first:
-            entries = entries[self._first - entries[0].index :]
+        cut = entries[0].index - self._first if entries else 0
+        if cut < 0:
+            entries, cut = entries[-cut:], 0
         if not entries:
             return
-        cut = entries[0].index - self._first
         assert cut <= len(self._entries), f"gap before {entries[0].index}"
         if cut < len(self._entries):
             self.size_bytes -= entries_bytes(self._entries[cut:])

@@ -70,6 +70,10 @@ class Tracker:
 
     # --- quorums
 
+    def are_quorum(self, one: int, other: int) -> bool:
+        voters = self.conf.voters
+        return (one in voters) + (other in voters) > len(voters) // 2
+
     def committed(self) -> int:
         """The highest index that a quorum has on disk."""
         return majority_committed([self.progress[voter].match for voter in self.conf.voters])

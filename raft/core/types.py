@@ -1,4 +1,4 @@
-"""The value types shared by all of `raft`: entries, durable state and configurations."""
+"""The value types shared by all of `raft`: entries, positions and configurations."""
 
 from __future__ import annotations
 
@@ -25,14 +25,6 @@ class Entry(msgspec.Struct, array_like=True, gc=False):
     index: Natural
     type: int = EntryType.NORMAL
     data: bytes = b""
-
-
-class HardState(NamedTuple):
-    """The state that must be on disk before a message that depends on it is sent."""
-
-    term: int = 0
-    vote: int = NONE
-    commit: int = 0
 
 
 class Position(NamedTuple):
@@ -82,10 +74,3 @@ class Snapshot(msgspec.Struct, array_like=True, frozen=True):
     term: Natural = 0
     conf_state: ConfState = ConfState()
     context: bytes = b""
-
-
-class ReadState(NamedTuple):
-    """The response to a read request: the read may be served once `index` is applied locally."""
-
-    index: int  # type: ignore[assignment]  # Shadows tuple.index(), which is not needed here.
-    token: int

@@ -73,7 +73,7 @@ class Unstable:
         if position < 0 or position >= len(self.entries) or self.entries[position].term != term:
             return
         assert index < self.taken, f"{index} stable, handed out below {self.taken}"
-        del self.entries[: position + 1]
+        self.entries = self.entries[position + 1 :]
         self.offset = index + 1
 
     def stable_snapshot(self, index: int) -> None:

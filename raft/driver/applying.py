@@ -7,8 +7,7 @@ This module uses neither a clock nor the event loop.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final
 
 from esker.raft.core.conf_change import ConfChange, decode_conf_change
@@ -18,7 +17,6 @@ from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.state_machine import CommittedEntry, StateMachine
 from esker.raft.driver.wal_queue import WalQueue
 
-_NOT_READ = (None, None)
 KEPT_BYTES_MAX: Final = 8 << 20
 """Decoded requests are kept for this many bytes of entries. Later ones are decoded again when they
 are applied, so that a member that lags does not hold its backlog twice.
@@ -34,7 +32,7 @@ class Applying:
     commit       the last index known to be committed
     installing   the snapshot being installed, or None
     _waiting     the entries and snapshots to apply, oldest first
-    _requests    (data, decoded request) for the entries above `applied` that came from a peer
+    _requests    the decoded entries above `applied` that came from a peer, by index
     _kept_bytes  the size of the entries that were added to `_requests` since it was last empty
     _begun       the first waiting entry is partially applied
     """
@@ -60,14 +58,14 @@ class Applying:
         self._resume = resume
         self._wal = wal
         self._configure = configure
-        self._waiting: deque[Sequence[Entry] | Snapshot] = deque()
-        self._requests: dict[int, tuple[bytes | None, object]] = {}
+        self._waiting: list[list[Entry] | Snapshot] = []
+        self._requests: dict[int, CommittedEntry] = {}
         self._kept_bytes = 0
         self._begun = False
 
     # -- arrival
 
-    def read(self, entries: Sequence[Entry], first: int) -> None:
+    def read(self, entries: list[Entry], first: int) -> None:
         """Decode entries from a peer that may enter the log starting at index `first`.
 
         Raises StepRejected if this version cannot decode one. Such an entry must stay out of the
@@ -77,31 +75,35 @@ class Applying:
             self._kept_bytes = 0
         for index, entry in enumerate(entries, first):
             if index > self.applied:
-                request = self._decode(entry, index)
+                data = entry.data
+                request = self._decode(index, entry.type, data)
                 if self._kept_bytes < KEPT_BYTES_MAX:
-                    self._kept_bytes += len(entry.data)
-                    self._requests[index] = entry.data, request
+                    self._kept_bytes += len(data)
+                    self._requests[index] = CommittedEntry(index, 0, data, request)
 
-    def _decode(self, entry: Entry, index: int) -> Any:
-        machine, data = self._machine, entry.data
+    def _decode(self, index: int, kind: int, data: bytes) -> Any:
+        machine = self._machine
         try:
-            if entry.type == EntryType.NORMAL:
+            if kind == EntryType.NORMAL:
                 return machine.decode(data) if data else None
-            if entry.type == EntryType.CONF_CHANGE:
+            if kind == EntryType.CONF_CHANGE:
                 change = decode_conf_change(data)
                 return change, machine.decode_change(change.context)
-            raise ValueError(f"unknown entry type {entry.type}")
+            raise ValueError(f"unknown entry type {kind}")
         except (ValueError, RecursionError, ConfChangeRejected) as error:
             raise StepRejected(f"this version cannot decode entry {index}: {error}") from error
 
-    def _request_of(self, entry: Entry) -> Any:
-        """The request that was decoded when `entry` arrived from a peer, or None.
+    def _committed(self, entry: Entry) -> CommittedEntry:
+        """`entry`, with the request that was decoded when it arrived from a peer, if any.
 
         A different entry may have arrived for the same index, so the cached request is used only if
         it was decoded from this very bytes object.
         """
-        data, request = self._requests.pop(entry.index, _NOT_READ)
-        return request if data is entry.data else None
+        index, data, request = entry.index, entry.data, None
+        if (read := self._requests.get(index)) is not None:
+            del self._requests[index]
+            request = read.request if read.data is data else None
+        return CommittedEntry(index, entry.term, data, request)
 
     # -- commit
 
@@ -109,16 +111,16 @@ class Applying:
         """Record that the entries up to `index` are committed."""
         self.commit = max(self.commit, index)
 
-    def add(self, entries: Sequence[Entry]) -> None:
+    def add(self, entries: list[Entry]) -> None:
         """Queue the next committed, locally durable entries."""
         self._waiting.append(entries)
 
     def replace(self, snapshot: Snapshot) -> None:
         """Queue a durable snapshot in place of the waiting entries, except a half-applied one."""
-        begun = self._waiting[0] if self._begun else ()
+        begun = self._waiting[0] if self._begun else None
         self._waiting.clear()
-        if begun:
-            assert not isinstance(begun, Snapshot), "a snapshot is not executed in parts"
+        if begun is not None:
+            assert isinstance(begun, list), "a snapshot is not executed in parts"
             self._waiting.append(begun[:1])
         self._waiting.append(snapshot)
 
@@ -130,12 +132,12 @@ class Applying:
         If a snapshot is next, return it. The caller installs it and then calls `installed`; nothing
         is applied in between.
         """
-        while self._waiting and not self.installing:
+        while self._waiting and self.installing is None:
             if not self._begun and self._machine.blocked(self._resume):
                 return None
             entries = self._waiting[0]
-            if isinstance(entries, Snapshot):
-                self._waiting.popleft()
+            if not isinstance(entries, list):
+                self._waiting.pop(0)
                 self.installing = entries
                 return entries
             assert entries[0].index == self.applied + 1, (entries[0].index, self.applied)
@@ -145,26 +147,25 @@ class Applying:
                 done = self._apply(entries)
             self.applied += done
             if done == len(entries):
-                self._waiting.popleft()
+                self._waiting.pop(0)
             else:
                 self._waiting[0] = entries[done:]
             if self._begun or not done:
                 return None
         return None
 
-    def _apply(self, entries: Sequence[Entry]) -> int:
+    def _apply(self, entries: list[Entry]) -> int:
         """Apply the entries up to the next configuration change. Return how many completed."""
         batch = []
         for entry in entries[:1] if self._begun else entries:
             if entry.type == EntryType.CONF_CHANGE:
                 break
-            request = self._request_of(entry)
-            batch.append(CommittedEntry(entry.index, entry.term, entry.data, request))
+            batch.append(self._committed(entry))
         done = self._machine.apply(batch)
         self._begun = done < len(batch)
         if self._begun:
             for left in batch[done:]:
-                self._requests[left.index] = left.data, left.request
+                self._requests[left.index] = left
             self._resume()
         return done
 
@@ -177,7 +178,9 @@ class Applying:
         index = entry.index
         if not self._wal.ensure_commit_durable(index):
             return 0
-        change, request = self._request_of(entry) or self._decode(entry, index)
+        change, request = self._committed(entry).request or self._decode(
+            index, entry.type, entry.data
+        )
         self._machine.apply_conf_change(
             CommittedEntry(index, entry.term, entry.data, request),
             lambda accepted: self._configure(index, change if accepted else None),

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from esker.raft.core.config import MIB, Config
+
+CATCH_UP_BYTES: Final = 128 * MIB
+LOG_BYTES_MAX: Final = 256 * MIB
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -25,11 +29,11 @@ class DriverConfig:
     """After startup, campaign within a few ticks if a quorum is reachable and there is no leader,
     instead of waiting for the election timeout.
     """
-    catch_up_bytes: int = 128 * MIB
+    catch_up_bytes: int = CATCH_UP_BYTES
     """The size of the in-memory log beyond which fewer catch-up entries are kept. A marker is
     written whenever the log has grown by half of this.
     """
-    log_bytes_max: int = 256 * MIB
+    log_bytes_max: int = LOG_BYTES_MAX
     """The limit of the in-memory log. It gets this long only while a follower needs the entries
     after a snapshot, or while entries wait to be committed or applied.
     """

@@ -29,21 +29,23 @@ from esker.raft.driver.checkpoints import Checkpoints
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.elections import Elections
 from esker.raft.driver.inbox import Inbox, Serve
+from esker.raft.driver.interface import Driver
 from esker.raft.driver.outbox import Outbox
 from esker.raft.driver.ready_handler import ReadyHandler
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.driver.state_machine import StateMachine
 from esker.raft.driver.ticker import Ticker
-from esker.raft.driver.wal_queue import WalQueue, WalWriter
+from esker.raft.driver.wal_queue import WalQueue
 from esker.raft.net.transport import Transport
 from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import Snapshotter
+from esker.raft.wal.thread import WalWriter
 
 log = logging.getLogger("esker.raft")
 
 
-class RaftDriver:
+class RaftDriver(Driver):
     """One member's driver. It is unusable once it has called `on_fatal`.
 
     `late_ticks` counts the ticks that fired late. `tick_observers` are called on every tick, so
@@ -151,7 +153,6 @@ class RaftDriver:
 
     @property
     def leader(self) -> int:
-        """The known leader, or NONE."""
         return self._handler.leader
 
     @property
@@ -160,7 +161,6 @@ class RaftDriver:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member believes that it is the leader. It may already have been deposed."""
         return self._handler.role is Role.LEADER
 
     @property
@@ -188,39 +188,23 @@ class RaftDriver:
         return self._elections.successor()
 
     def propose(self, data: bytes, request_id: int) -> None:
-        """Propose `data`, batched with the other proposals of this loop iteration.
-
-        Raises ProposalDropped if no leader is known. If the core drops the proposal later, the
-        state machine's `dropped` is called. A proposal forwarded to the leader may be lost
-        silently.
-        """
         if self._handler.leader == NONE or not self._runner.running:
             raise ProposalDropped("no leader is known")
         self._handler.propose(data, request_id)
 
     def propose_now(self, data: bytes) -> None:
-        """Propose `data` without batching, so that on a leader it directly follows `unapplied()`.
-
-        Raises ProposalDropped if nothing was proposed.
-        """
         if not self._runner.running:
             raise ProposalDropped("the driver has stopped")
         self._node.propose([data])
         self._runner.wake()
 
     def unapplied(self) -> list[bytes]:
-        """The proposals in the log that are not applied yet, committed or not, oldest first."""
         log = self._node.raft.log
         first = max(self._applying.applied + 1, log.first_index())
         entries = log.entries(first, log.last_index() + 1, sys.maxsize)
         return [each.data for each in entries if each.type == EntryType.NORMAL and each.data]
 
     def propose_conf_change(self, change: ConfChange) -> None:
-        """Propose a configuration change.
-
-        Raises ProposalDropped if no leader is known, or if this member is the leader and another
-        change is pending.
-        """
         if self._handler.leader == NONE or not self._runner.running:
             raise ProposalDropped("no leader is known")
         if self.is_leader and self._node.conf_change_pending():
@@ -229,12 +213,13 @@ class RaftDriver:
         self._runner.wake()
 
     def read_index(self, token: int) -> None:
-        """Request a read index. If one arrives, it goes to the state machine's `read_ready`."""
         self._node.read_index(token)
         self._runner.wake()
 
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        self._runner.call_first(callback)
+
     def transfer_leader(self, target: int) -> None:
-        """Transfer leadership to the voter `target`. Aborted after one election timeout."""
         self._node.transfer_leader(target)
         self._runner.wake()
 

@@ -17,7 +17,7 @@ from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import SnapshotSender
 from esker.raft.driver.state_machine import StateMachine
 from esker.raft.net.throttle import ThrottledWarnings
-from esker.raft.net.transport import CallFailed, SnapshotSink
+from esker.raft.net.transport import CallFailed, MessageReceiver, SnapshotSink
 from esker.raft.wal.snapshotter import NoRoom, Snapshotter
 
 log = logging.getLogger("esker.raft")
@@ -30,8 +30,8 @@ Serve = Callable[[int, int, bytes], Coroutine[Any, Any, bytes]]
 """Handles a peer's RPC, given (sender, kind, body)."""
 
 
-class Inbox:
-    """The transport's `Receiver`. It ignores everything once the driver has stopped."""
+class Inbox(MessageReceiver):
+    """It ignores everything once the driver has stopped."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class Inbox:
         """Pass a message to the core. Invalid ones are logged and dropped."""
         if not self._runner.running:
             return
-        if message.entries and not self._handler.has_room_for(message):
+        if not self._handler.has_room_for(message):
             return  # As if it were lost. The leader resends an append with its next heartbeat.
         kind = message.type
         try:

@@ -44,8 +44,6 @@ WAIT_SECONDS: Final = 0.01
 EAGER_SECONDS: Final = 0.1
 """How long a member stays eager after forwarding a request; it will likely forward another."""
 
-_RESPONSES: Final = {MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE}
-
 
 class Outbox:
     """Sends messages, and decides which followers get theirs immediately.
@@ -71,7 +69,7 @@ class Outbox:
         self._runner = runner
         self._clients_watch = clients_watch
         self._loop = asyncio.get_running_loop()
-        self._now = self._loop.time
+        self._now = runner.now
         self._waiting = False
         self._committed_at = 0.0
         self._eager_until: dict[int, float] = {}
@@ -79,14 +77,14 @@ class Outbox:
 
     def send(self, messages: list[Message]) -> None:
         """Send `messages` in order. Each snapshot gets its own connection."""
-        watched = self._clients_watch()
         small = []
         for message in messages:
-            if message.snapshot is not None:
+            kind = message.type
+            if kind == MessageType.SNAPSHOT:
                 self._snapshots.send(message)
                 continue
-            if message.type in _RESPONSES:
-                message.eager = watched
+            if kind in (MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE):
+                message.eager = self._clients_watch()
             small.append(message)
         if small:
             self._transport.send(small)

@@ -10,7 +10,7 @@ Ready ─┬─► in-memory log
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from esker.raft.core.errors import ProposalDropped
@@ -34,6 +34,7 @@ class ReadyHandler:
     leader, role, term   as of the last Ready
     _proposals           this iteration's proposals, not yet passed to the core
     _ids                 their request IDs
+    _writing             the Readies that wait for the WAL, oldest first
     """
 
     def __init__(
@@ -65,6 +66,8 @@ class ReadyHandler:
         self._install = install
         self._proposals: list[bytes] = []
         self._ids: list[int] = []
+        self._writing: list[Ready] = []
+        self._notify, self._delay, self._on_written = outbox.notify, outbox.delay, self._written
 
     def has_room_for(self, message: Message) -> bool:
         """Whether the log may take the entries in a peer's message.
@@ -72,7 +75,7 @@ class ReadyHandler:
         A follower's log may be full of entries that only the next one commits. It then exceeds
         its limit, but by no more than the leader's does.
         """
-        if not self._checkpoints.is_full:
+        if not self._checkpoints.is_full or not message.entries:
             return True
         is_append = message.type == MessageType.APPEND
         return is_append and not self._checkpoints.can_shrink(self._applying.commit)
@@ -103,9 +106,8 @@ class ReadyHandler:
                 self._machine.dropped(ids[start:end], proposals[start:end])
 
     def _collect(self) -> None:
-        node, outbox = self._node, self._outbox
-        while node.has_ready():
-            self._take(node.ready(outbox.notify, outbox.delay))
+        while self._node.has_ready():
+            self._take(self._node.ready(self._notify, self._delay))
 
     def _take(self, ready: Ready) -> None:
         storage = self._storage
@@ -139,9 +141,11 @@ class ReadyHandler:
         # Even a Ready with nothing to write must wait for earlier jobs, because its messages may
         # depend on their entries.
         job = WalJob(ready.hard_state, ready.entries, ready.snapshot)
-        self._wal.submit(job, lambda: self._written(ready), sync=ready.must_sync)
+        self._writing.append(ready)
+        self._wal.submit(job, self._on_written, sync=ready.must_sync)
 
-    def _written(self, ready: Ready) -> None:
+    def _written(self) -> None:
+        ready = self._writing.pop(0)
         if not self._runner.running:
             return
         self._durable(ready)
@@ -175,13 +179,15 @@ class ReadyHandler:
                 self._runner.wake()
 
 
-def batches(proposals: list[bytes], bytes_max: int) -> Iterator[tuple[int, int]]:
-    """Yield (start, end) for batches of at most `bytes_max`. An oversized proposal goes alone."""
+def batches(proposals: list[bytes], bytes_max: int) -> list[tuple[int, int]]:
+    """(start, end) of batches of at most `bytes_max`. An oversized proposal goes alone."""
+    found = []
     start = size = 0
     for at, data in enumerate(proposals):
         if size + len(data) > bytes_max and at > start:
-            yield start, at
+            found.append((start, at))
             start, size = at, 0
         size += len(data)
     if proposals:
-        yield start, len(proposals)
+        found.append((start, len(proposals)))
+    return found

@@ -16,6 +16,7 @@ class Runner:
     running   False before `start` and after a stop or failure; the driver then does nothing
     failed    an error has stopped the driver
     _due      a call to `process` is scheduled
+    _first    what to call before it
     _tasks    the background tasks, in start order
     """
 
@@ -27,11 +28,11 @@ class Runner:
         self._process = process
         self._on_fatal = on_fatal
         self._due = False
+        self._first: list[Callable[[], None]] = []
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._loop = asyncio.get_running_loop()
-
-    def now(self) -> float:
-        return self._loop.time()
+        self.now = self._loop.time
+        self._call_soon, self._on_due = self._loop.call_soon, self._run
 
     def start(self) -> None:
         self.running = True
@@ -58,15 +59,22 @@ class Runner:
         """Schedule a call to `process`. Repeated calls are coalesced."""
         if not self._due:
             self._due = True
-            self._loop.call_soon(self._run)
+            self._call_soon(self._on_due)
+
+    def call_first(self, callback: Callable[[], None]) -> None:
+        """Like `wake`, and call `callback` just before `process`."""
+        self._first.append(callback)
+        self.wake()
 
     def _run(self) -> None:
-        self._due = False
-        if self.running:
-            try:
+        try:
+            while self._first and self.running:
+                self._first.pop(0)()
+            self._due = False
+            if self.running:
                 self._process()
-            except Exception as error:
-                self.fail(error)
+        except Exception as error:
+            self.fail(error)
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine in the background. If it raises, the driver fails."""

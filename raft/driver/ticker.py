@@ -17,14 +17,15 @@ class Ticker:
     def __init__(self, interval: float, tick: Callable[[int], None]) -> None:
         self._interval = interval
         self._tick = tick
-        self._loop = asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
+        self._now, self._call_at, self._on_due = loop.time, loop.call_at, self._fire
         self._due = 0.0
         self._handle: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Start ticking after one interval."""
-        self._due = self._loop.time() + self._interval
-        self._handle = self._loop.call_at(self._due, self._fire)
+        self._due = self._now() + self._interval
+        self._handle = self._call_at(self._due, self._on_due)
 
     def stop(self) -> None:
         """Stop ticking. Idempotent."""
@@ -32,8 +33,8 @@ class Ticker:
             self._handle.cancel()
 
     def _fire(self) -> None:
-        now = self._loop.time()
+        now = self._now()
         late = now - self._due > self._interval
         self._due = now + self._interval if late else self._due + self._interval
-        self._handle = self._loop.call_at(self._due, self._fire)
+        self._handle = self._call_at(self._due, self._on_due)
         self._tick(2 if late else 1)

@@ -9,27 +9,26 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from enum import IntEnum
 from typing import Final
 
 from librt.strings import read_u32_be
 
 
-class FrameType(IntEnum):
+class FrameType:
     """Frame types on the wire. The dialing side sends the odd ones and the accepting side the even
     ones, except that both send DESCRIPTION when the membership changes.
     """
 
-    MESSAGE = 1
-    PONG = 2
-    PING = 3
-    REPLY = 4
-    CALL = 5
-    SNAPSHOT_RESULT = 6
-    SNAPSHOT_HEADER = 7
-    SNAPSHOT_CHUNK = 9
-    SNAPSHOT_END = 11
-    DESCRIPTION = 13
+    MESSAGE: Final = 1
+    PONG: Final = 2
+    PING: Final = 3
+    REPLY: Final = 4
+    CALL: Final = 5
+    SNAPSHOT_RESULT: Final = 6
+    SNAPSHOT_HEADER: Final = 7
+    SNAPSHOT_CHUNK: Final = 9
+    SNAPSHOT_END: Final = 11
+    DESCRIPTION: Final = 13
 
 
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -43,12 +42,13 @@ class FrameError(Exception):
 
 
 _HEAD: Final = struct.Struct(">IB")
+_pack_head: Final = _HEAD.pack
 HEAD_BYTES: Final = 5
 _LENGTH_BYTES: Final = 4
 
 
 def pack_frame(kind: int, body: bytes) -> bytes:
-    return _HEAD.pack(len(body) + 1, kind) + body
+    return _pack_head(len(body) + 1, kind) + body
 
 
 def unpack_head(data: bytes, frame_bytes_max: int, at: int = 0) -> tuple[int, int]:

@@ -41,7 +41,7 @@ class IncomingStream(asyncio.Protocol):
         spawn: Callable[[Coroutine[Any, Any, None]], object],
         closed: Callable[[], None],
     ) -> None:
-        self._transport = transport
+        self._transport, self._is_closing = transport, transport.is_closing
         self._member = member
         self._membership = membership
         self._receiver = receiver
@@ -60,7 +60,7 @@ class IncomingStream(asyncio.Protocol):
         try:
             for kind, body in self._parser.feed(data):
                 self._take(kind, body)
-                if self._transport.is_closing():
+                if self._is_closing():
                     return
         except (StepRejected, FrameError, ValueError, struct.error) as error:
             log.warning("closing the connection of member %x: %s", self._member, error)
@@ -95,6 +95,6 @@ class IncomingStream(asyncio.Protocol):
             self._calls -= 1
 
     def _reply(self, number: int, ok: bool, body: bytes) -> None:
-        if not self._transport.is_closing():
+        if not self._is_closing():
             head = REPLY_HEAD.pack(number, ok)
             self._transport.write(pack_frame(FrameType.REPLY, head + body))

@@ -27,6 +27,11 @@ REPLY_HEAD = struct.Struct(">IB")
 _PING = struct.Struct(">d")
 
 
+def _fail(reply: asyncio.Future[bytes], why: str) -> None:
+    if not reply.done():
+        reply.set_exception(PeerUnavailable(why))
+
+
 class OutgoingStream(asyncio.Protocol):
     """The protocol of `transport` after the handshake.
 
@@ -43,6 +48,8 @@ class OutgoingStream(asyncio.Protocol):
     ) -> None:
         loop = asyncio.get_running_loop()
         self.transport = transport
+        self.write, self.is_closing = transport.write, transport.is_closing
+        self.buffered_bytes = transport.get_write_buffer_size
         self.opened_at = loop.time()
         self.closed: asyncio.Future[None] = loop.create_future()
         self._learn = learn
@@ -54,11 +61,10 @@ class OutgoingStream(asyncio.Protocol):
         transport.set_protocol(self)
         self._ping = loop.call_soon(self._send_ping)
 
-    def connection_lost(self, error: Exception | None) -> None:
+    def connection_lost(self, exc: Exception | None) -> None:
         self._ping.cancel()
         for reply in self._calls.values():
-            if not reply.done():
-                reply.set_exception(PeerUnavailable("connection lost"))
+            _fail(reply, "connection lost")
         if not self.closed.done():
             self.closed.set_result(None)
 
@@ -100,12 +106,12 @@ class OutgoingStream(asyncio.Protocol):
         reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._calls[number] = reply
         self.transport.write(pack_frame(FrameType.CALL, CALL_HEAD.pack(number, kind) + body))
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(seconds, _fail, reply, "timed out waiting for the reply")
         try:
-            async with asyncio.timeout(seconds):
-                return await reply
-        except TimeoutError:
-            raise PeerUnavailable("timed out waiting for the reply") from None
+            return await reply
         finally:
+            timer.cancel()
             del self._calls[number]
 
     def _send_ping(self) -> None:

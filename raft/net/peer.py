@@ -38,7 +38,7 @@ class Peer:
     """Keeps a stream open to one member, at the first of its URLs that works.
 
     `stream` is the open stream, or None. `refused` means that there is none, and that the last
-    attempt at each URL got "connection refused".
+    attempt at each URL got "connection refused". `unsent` collects the messages for `send`.
 
     Invariants until `close`: the connect task is running, and no refusals are counted while a
     stream is open. Otherwise a live member could be reported as gone.
@@ -60,6 +60,7 @@ class Peer:
         """The member's URLs, in the order in which they are tried."""
         self.counters = counters
         self.stream: OutgoingStream | None = None
+        self.unsent: list[Message] = []
         self._open_stream = open_stream
         self._messages_lost = messages_lost
         self._gone = gone
@@ -86,14 +87,10 @@ class Peer:
 
     # -- sending
 
-    def send(self, messages: Sequence[Message]) -> None:
-        """Send all messages in one write or, without a usable stream, drop and report them."""
-        stream = self.stream
-        if (
-            stream is None
-            or stream.transport.is_closing()
-            or stream.transport.get_write_buffer_size() > BUFFER_BYTES_MAX
-        ):
+    def send(self) -> None:
+        """Send `unsent` in one write or, without a usable stream, drop and report them."""
+        stream, messages, self.unsent = self.stream, self.unsent, []
+        if stream is None or stream.is_closing() or stream.buffered_bytes() > BUFFER_BYTES_MAX:
             self._drop(len(messages))
             return
         frames = []
@@ -105,7 +102,7 @@ class Peer:
             else:
                 frames.append(pack_frame(FrameType.MESSAGE, body))
         data = frames[0] if len(frames) == 1 else b"".join(frames)
-        stream.transport.write(data)
+        stream.write(data)
         self.counters.sent_bytes += len(data)
 
     def _drop(self, count: int) -> None:

@@ -14,15 +14,20 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import struct
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from esker.raft.codec import decode_message, encode_message
 from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message
 from esker.raft.core.types import Snapshot
+from esker.raft.net.dialing import HandshakeRejected
 from esker.raft.net.framing import HEAD_BYTES, FrameError, FrameType, pack_frame, unpack_head
 from esker.raft.net.transport import MessageReceiver, SnapshotSink, SnapshotSource
+
+log = logging.getLogger("esker.peer")
 
 CHUNK_BYTES = 256 * 1024
 READ_BYTES = 8 * CHUNK_BYTES
@@ -65,13 +70,33 @@ async def _read_frame(
         return kind, await reader.readexactly(length)
 
 
-async def _write_frame(writer: asyncio.StreamWriter, kind: FrameType, *bodies: bytes) -> None:
+async def _write_frame(writer: asyncio.StreamWriter, kind: int, *bodies: bytes) -> None:
     if writer.transport.is_closing():
         # uvloop would raise a RuntimeError that looks like a bug, and asyncio would do nothing.
         raise ConnectionResetError("the connection is closed")
     writer.writelines([pack_frame(kind, body) for body in bodies])
     async with asyncio.timeout(IDLE_SECONDS):
         await writer.drain()
+
+
+async def send_snapshot(
+    dial: Callable[[], Awaitable[asyncio.Transport]], message: Message, source: SnapshotSource
+) -> bool:
+    """Send a snapshot on a new connection, close `source`, and log and return the outcome."""
+    now = asyncio.get_running_loop().time
+    member, started = message.to, now()
+    try:
+        await stream_snapshot(await dial(), message, source)
+    except (OSError, EOFError, HandshakeRejected, FrameError, SnapshotRejected) as error:
+        log.warning("snapshot to member %x failed: %s", member, str(error) or type(error).__name__)
+        if isinstance(error, SnapshotRejected):
+            await asyncio.to_thread(source.rejected)
+        return False
+    finally:
+        await asyncio.to_thread(source.close)
+    text = "snapshot of index %d (%d bytes) sent to member %x in %.1f s"
+    log.info(text, source.snapshot.index, source.size, member, now() - started)
+    return True
 
 
 async def stream_snapshot(

@@ -19,19 +19,24 @@ from esker.raft.net.incoming_stream import IncomingStream
 from esker.raft.net.outgoing_stream import OutgoingStream
 from esker.raft.net.peer import Peer
 from esker.raft.net.snapshot_stream import (
-    SnapshotRejected,
     as_streams,
     receive_snapshot,
-    stream_snapshot,
+    send_snapshot,
 )
 from esker.raft.net.sockets import Listener, PeerUrl, Sockets, listen
-from esker.raft.net.transport import MessageReceiver, PeerCounters, PeerUnavailable, SnapshotSource
+from esker.raft.net.transport import (
+    MessageReceiver,
+    PeerCounters,
+    PeerUnavailable,
+    SnapshotSource,
+    Transport,
+)
 
 log = logging.getLogger("esker.peer")
 
 
-class TcpTransport:
-    """Implements `raft.net.transport.Transport`.
+class TcpTransport(Transport):
+    """The transport over sockets.
 
     A `Peer` maintains the outgoing stream to each other member, and the `Acceptor` holds the
     incoming connections. `counters` has per-member totals, and `observe(member, seconds)` receives
@@ -98,15 +103,14 @@ class TcpTransport:
             # An aborted socket closes in the next loop iteration, and a TLS socket a few later.
             await asyncio.sleep(0)
 
-    def send(self, messages: Sequence[Message]) -> None:
+    def send(self, messages: list[Message]) -> None:
         """Send messages with one write per peer. Messages to unknown members are dropped."""
-        batches: dict[int, list[Message]] = {}
         for message in messages:
-            batches.setdefault(message.to, []).append(message)
-        for member, batch in batches.items():
-            peer = self._peers.get(member)
-            if peer is not None:
-                peer.send(batch)
+            if (peer := self._peers.get(message.to)) is not None:
+                peer.unsent.append(message)
+        for peer in self._peers.values():
+            if peer.unsent:
+                peer.send()
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         self._spawn(self._send_snapshot(message, source))
@@ -231,31 +235,13 @@ class TcpTransport:
 
     async def _send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         member = message.to
-        started = self._loop.time()
-        ok = False
-        try:
-            if member not in self._peers:
-                raise HandshakeRejected("it is not a peer")
-            url = self._peers[member].url
-            transport = (await self._dial(url, StreamKind.SNAPSHOT, member)).transport
-            await stream_snapshot(transport, message, source)
-            ok = True
-        except (OSError, EOFError, HandshakeRejected, FrameError, SnapshotRejected) as error:
-            why = str(error) or type(error).__name__
-            log.warning("snapshot to member %x failed: %s", member, why)
-            if isinstance(error, SnapshotRejected):
-                await asyncio.to_thread(source.rejected)
-        finally:
-            await asyncio.to_thread(source.close)
-        if ok:
-            log.info(
-                "snapshot of index %d (%d bytes) sent to member %x in %.1f s",
-                source.snapshot.index,
-                source.size,
-                member,
-                self._loop.time() - started,
-            )
+        ok = await send_snapshot(partial(self._dial_for_snapshot, member), message, source)
         self._started.snapshot_sent(member, ok)
+
+    async def _dial_for_snapshot(self, member: int) -> asyncio.Transport:
+        if member not in self._peers:
+            raise HandshakeRejected("it is not a peer")
+        return (await self._dial(self._peers[member].url, StreamKind.SNAPSHOT, member)).transport
 
     async def _receive_snapshot(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, hello: Hello

@@ -7,10 +7,11 @@ simulation have their own.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
-import msgspec
+from mypy_extensions import mypyc_attr
 
 from esker.raft.core.errors import RaftError
 from esker.raft.core.message import Message
@@ -25,15 +26,12 @@ class CallFailed(RaftError):
     """The peer rejected a call. `args[0]` is the reason that it gave."""
 
 
-class PeerCounters(msgspec.Struct):
+class PeerCounters:
     """Per-peer totals since startup, in both directions, for the metrics."""
 
-    sent_bytes: int = 0
-    received_bytes: int = 0
-    dropped_messages: int = 0
-    connections_lost: int = 0
-    connect_failures: int = 0
-    snapshot_receive_failures: int = 0
+    def __init__(self) -> None:
+        self.sent_bytes = self.received_bytes = self.dropped_messages = 0
+        self.connections_lost = self.connect_failures = self.snapshot_receive_failures = 0
 
 
 class SnapshotSource(Protocol):
@@ -72,32 +70,41 @@ class SnapshotSink(Protocol):
         """Delete the temporary file if it still exists, even after a failed `write` or `finish`."""
 
 
-class MessageReceiver(Protocol):
+@mypyc_attr(allow_interpreted_subclasses=True)
+class MessageReceiver:
     """The driver as the transport sees it. Called on the event loop's thread."""
 
+    @abstractmethod
     def receive(self, message: Message) -> None:
         """Process a peer's message. For a SNAPSHOT, the file is already complete."""
 
+    @abstractmethod
     def unreachable(self, member: int) -> None:
         """Messages to `member` were lost. Called at most every 100 ms per member."""
 
+    @abstractmethod
     def connected(self, member: int) -> None:
         """A new stream to `member` is open."""
 
+    @abstractmethod
     def gone(self, member: int) -> None:
         """The process of `member` seems to have exited: its streams are closed, and its host
         refuses connections. May be called repeatedly.
         """
 
+    @abstractmethod
     def snapshot_sent(self, member: int, ok: bool) -> None:
         """A `send_snapshot` has ended. `ok`: the peer has the message and the durable file."""
 
+    @abstractmethod
     def begin_snapshot(self, message: Message, size: int) -> SnapshotSink:
         """Open a file for a SNAPSHOT's `size` bytes. Raises OSError or RaftError to reject it."""
 
+    @abstractmethod
     async def serve(self, sender: int, kind: int, body: bytes) -> bytes:
         """Handle a peer's call. Raises CallFailed, whose message is sent to the peer."""
 
+    @abstractmethod
     def fail(self, error: BaseException) -> None:
         """Stop the member, because a transport task raised an unexpected error."""
 
@@ -138,29 +145,36 @@ class Membership(Protocol):
         """Call `changed` after every later change of `peers` or of the description."""
 
 
-class Transport(Protocol):
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Transport:
     """Sends messages, snapshots and calls to peers. Called on the event loop's thread."""
 
+    @abstractmethod
     async def start(self, receiver: MessageReceiver) -> None:
         """Accept connections, and connect to all peers."""
 
+    @abstractmethod
     async def stop(self) -> None:
         """Close all connections. The receiver is not called afterwards."""
 
-    def send(self, messages: Sequence[Message]) -> None:
+    @abstractmethod
+    def send(self, messages: list[Message]) -> None:
         """Send messages, none of them a SNAPSHOT, with one write per peer."""
 
+    @abstractmethod
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
         """Send `source` and its SNAPSHOT message in the background.
 
         Afterwards, close the source and call the receiver's `snapshot_sent`.
         """
 
+    @abstractmethod
     async def call(self, member: int, kind: int, body: bytes, seconds: float = 5.0) -> bytes:
         """Call a peer's `serve` and return its reply.
 
         Raises PeerUnavailable if there is no reply, and CallFailed if the peer rejects the call.
         """
 
+    @abstractmethod
     def active_since(self, member: int) -> float | None:
         """The loop time at which the stream to `member` was opened, or None if there is none."""

@@ -10,7 +10,12 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-from typing import Protocol
+from abc import abstractmethod
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final, Protocol
+
+from mypy_extensions import mypyc_attr
 
 _ZEROS = bytes(1 << 20)
 _NO_PREALLOCATION = (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
@@ -22,28 +27,37 @@ class DiskLock(Protocol):
     def close(self) -> None: ...
 
 
-class DiskFile(Protocol):
+@mypyc_attr(allow_interpreted_subclasses=True)
+class DiskFile:
     """An open file. Offsets and sizes are in bytes."""
 
+    @abstractmethod
     def read_at(self, offset: int, size: int) -> bytes:
         """Return `size` bytes, or fewer at the end of the file."""
 
+    @abstractmethod
     def write_at(self, offset: int, data: bytes) -> None:
         """Write all of `data`. After an error, any part of `data` may be in the file."""
 
+    @abstractmethod
     def size(self) -> int: ...
 
+    @abstractmethod
     def truncate(self, size: int) -> None: ...
 
+    @abstractmethod
     def preallocate(self, size: int) -> None:
         """Extend the file to at least `size` bytes, allocating space that reads as zeros."""
 
+    @abstractmethod
     def sync_data(self) -> None:
         """fdatasync: make the data durable, along with the file size if needed to read it."""
 
+    @abstractmethod
     def sync(self) -> None:
         """fsync: make the data and all metadata durable."""
 
+    @abstractmethod
     def close(self) -> None: ...
 
 
@@ -80,18 +94,19 @@ class Disk(Protocol):
         """The space available to unprivileged processes on the file system of `path`."""
 
 
-class _Naming:
-    """Adds the path to an OSError, which operations on a file descriptor leave out."""
+def _named(error: OSError, path: str) -> OSError:
+    """Add the path to an error, which operations on a file descriptor leave out."""
+    error.filename = error.filename or path
+    return error
 
-    def __init__(self, path: str) -> None:
-        self._path = path
 
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, OSError):
-            error.filename = error.filename or self._path
+@contextmanager
+def _naming(path: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        _named(error, path)
+        raise
 
 
 def _full_fsync(descriptor: int) -> None:
@@ -108,17 +123,21 @@ def _full_fsync(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
-class OsFile:
+_pwrite: Final = os.pwrite
+_fdatasync: Final[Callable[[int], None]] = getattr(os, "fdatasync", _full_fsync)
+
+
+class OsFile(DiskFile):
     """A DiskFile backed by a file descriptor. Its errors include `path`."""
 
     def __init__(self, descriptor: int, path: str) -> None:
         self._descriptor = descriptor
-        self._naming = _Naming(path)
+        self._path = path
 
     def read_at(self, offset: int, size: int) -> bytes:
         chunks = []
         while size > 0:
-            with self._naming:
+            with _naming(self._path):
                 chunk = os.pread(self._descriptor, size, offset)
             if not chunk:
                 break
@@ -128,16 +147,18 @@ class OsFile:
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def write_at(self, offset: int, data: bytes) -> None:
-        with self._naming:
-            written = os.pwrite(self._descriptor, data, offset)
+        try:
+            written = _pwrite(self._descriptor, data, offset)
             while written < len(data):
-                written += os.pwrite(self._descriptor, memoryview(data)[written:], offset + written)
+                written += _pwrite(self._descriptor, memoryview(data)[written:], offset + written)
+        except OSError as error:
+            raise _named(error, self._path) from None
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
 
     def truncate(self, size: int) -> None:
-        with self._naming:
+        with _naming(self._path):
             os.ftruncate(self._descriptor, size)
 
     def preallocate(self, size: int) -> None:
@@ -146,7 +167,7 @@ class OsFile:
             return
         if hasattr(os, "posix_fallocate"):
             try:
-                with self._naming:
+                with _naming(self._path):
                     os.posix_fallocate(self._descriptor, start, size - start)
                 return
             except OSError as error:
@@ -156,11 +177,13 @@ class OsFile:
             self.write_at(offset, _ZEROS[: size - offset])
 
     def sync_data(self) -> None:
-        with self._naming:
-            getattr(os, "fdatasync", _full_fsync)(self._descriptor)
+        try:
+            _fdatasync(self._descriptor)
+        except OSError as error:
+            raise _named(error, self._path) from None
 
     def sync(self) -> None:
-        with self._naming:
+        with _naming(self._path):
             _full_fsync(self._descriptor)
 
     def close(self) -> None:
@@ -177,7 +200,7 @@ class OsDisk:
         return OsFile(os.open(path, flags, 0o600), path)
 
     def read(self, path: str) -> bytes:
-        with _Naming(path), open(path, "rb") as file:
+        with _naming(path), open(path, "rb") as file:
             return file.read()
 
     def lock(self, path: str) -> OsFile:
@@ -215,7 +238,7 @@ class OsDisk:
     def sync_dir(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            with _Naming(path):
+            with _naming(path):
                 _full_fsync(descriptor)
         finally:
             os.close(descriptor)

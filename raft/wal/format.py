@@ -48,6 +48,10 @@ DURABLE: Final = 0x01
 _FRAME: Final = struct.Struct("<IHBBI")
 _CHECKED: Final = struct.Struct("<IBBQ")
 _WORD: Final = struct.Struct("<IHBB")
+_FRAME_BYTES: Final = _FRAME.size
+_pack_checked: Final = _CHECKED.pack
+_pack_word: Final = _WORD.pack
+_crc32: Final = zlib.crc32
 _CRC_BODY = struct.Struct("<6s2sI")
 _MAGIC = b"ESKERW"
 _TAILS: Final = [bytes(zeros) + b"\xa5" for zeros in range(8)]
@@ -90,7 +94,7 @@ class Damage(Exception):
 
 def record_bytes(length: int) -> int:
     """The size of a record with `length` bytes of data."""
-    return (_FRAME.size + length + 8) & ~7
+    return (_FRAME_BYTES + length + 8) & ~7
 
 
 def add_record(
@@ -100,10 +104,11 @@ def add_record(
     length = len(data)
     assert length <= LENGTH_MAX, f"a record of {length} bytes"
     check = _check(length, kind, flags, offset)
-    crc = zlib.crc32(data, zlib.crc32(_WORD.pack(length, check, kind, flags), crc))
-    parts.append(_FRAME.pack(length, check, kind, flags, crc))
+    word = _pack_word(length, check, kind, flags)
+    crc = _crc32(data, _crc32(word, crc))
+    parts.append(word + crc.to_bytes(4, "little"))
     parts.append(data)
-    parts.append(_TAILS[-(_FRAME.size + length + 1) % 8])
+    parts.append(_TAILS[-(_FRAME_BYTES + length + 1) % 8])
     return crc
 
 
@@ -113,7 +118,7 @@ def crc_body(seed: int) -> bytes:
 
 
 def _check(length: int, kind: int, flags: int, offset: int) -> int:
-    return zlib.crc32(_CHECKED.pack(length, kind, flags, offset)) & 0xFFFF
+    return _crc32(_pack_checked(length, kind, flags, offset)) & 0xFFFF
 
 
 def read_head(data: bytes) -> tuple[int, int]:
@@ -121,7 +126,7 @@ def read_head(data: bytes) -> tuple[int, int]:
 
     Raises Damage if `data` does not start with an intact CRC record.
     """
-    body = data[_FRAME.size : _FRAME.size + _CRC_BODY.size]
+    body = data[_FRAME_BYTES : _FRAME_BYTES + _CRC_BODY.size]
     if len(body) == _CRC_BODY.size:
         magic, version, seed = _CRC_BODY.unpack(body)
         if magic == _MAGIC and version.isdigit():
@@ -170,7 +175,7 @@ def _read_record(view: memoryview, offset: int, used: int, crc: int) -> Record |
     """The record at `offset`, or None if only zeros remain. Raises Damage if it is invalid."""
     if used <= offset:
         return None
-    if offset + _FRAME.size > len(view):
+    if offset + _FRAME_BYTES > len(view):
         raise Damage(offset, "the file ends inside a frame", torn=True)
     length, check, kind, flags, stored = _FRAME.unpack_from(view, offset)
     if not any(view[offset : offset + _WORD.size]):
@@ -182,9 +187,9 @@ def _read_record(view: memoryview, offset: int, used: int, crc: int) -> Record |
     end = offset + record_bytes(length)
     if end > len(view):
         raise Damage(offset, f"a record of {length} bytes in {len(view) - offset}", torn=True)
-    data_start = offset + _FRAME.size
+    data_start = offset + _FRAME_BYTES
     data = view[data_start : data_start + length]
-    crc = zlib.crc32(data, zlib.crc32(view[offset : offset + _WORD.size], crc))
+    crc = _crc32(data, _crc32(view[offset : offset + _WORD.size], crc))
     tail = view[data_start + length : end]
     if crc != stored or tail != _TAILS[len(tail) - 1]:
         raise Damage(offset, "checksum mismatch", torn=_looks_torn(view, offset, end))

@@ -13,7 +13,8 @@ from typing import NamedTuple, TypeVar
 
 from esker.raft import codec
 from esker.raft.core.errors import RaftError
-from esker.raft.core.types import NONE, Entry, HardState, Position, Snapshot
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import NONE, Entry, Position, Snapshot
 from esker.raft.wal.disk import Disk
 from esker.raft.wal.format import FORMAT_VERSION, Damage, Record, RecordKind, read_head, scan
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from esker.raft import codec
-from esker.raft.core.types import HardState
+from esker.raft.core.ready import HardState
 from esker.raft.wal.disk import Disk, DiskFile
 from esker.raft.wal.format import DURABLE, add_record, crc_body, record_bytes
 from esker.raft.wal.replay import HEAD_KINDS
@@ -59,10 +58,10 @@ class SegmentFile:
         self._file.sync()
         self.position, self.crc, self.size = offset, crc, self._file.size()
 
-    def has_room(self, records: Sequence[tuple[int, bytes]]) -> bool:
+    def has_room(self, records: list[tuple[int, bytes]]) -> bool:
         return self.position + size_of(records) <= self.size
 
-    def write(self, records: Sequence[tuple[int, bytes]]) -> int:
+    def write(self, records: list[tuple[int, bytes]]) -> int:
         """Append (kind, data) records in one write, and return the number of bytes written."""
         parts: list[bytes] = []
         offset, crc = self.position, self.crc
@@ -98,6 +97,6 @@ class SegmentFile:
         self._file.close()
 
 
-def size_of(records: Sequence[tuple[int, bytes]]) -> int:
+def size_of(records: list[tuple[int, bytes]]) -> int:
     """The space that `records` take in a segment."""
-    return sum([record_bytes(len(data)) for _, data in records])
+    return sum(record_bytes(len(data)) for _, data in records)

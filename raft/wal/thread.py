@@ -13,33 +13,49 @@ import asyncio
 import logging
 import threading
 import time
+from abc import abstractmethod
 from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from esker.raft.core.ready import WalJob
 from esker.raft.wal.wal import Wal
 
 SLOW_SECONDS: Final = 1.0
 """A slower write is logged, because it may trigger an election."""
+_now: Final = time.monotonic
 _log = logging.getLogger("raft.wal.wal")
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
+class WalWriter:
+    """Writes the WAL in the background."""
+
+    @abstractmethod
+    def submit(self, job: WalJob, on_done: Callable[[], None], *, sync: bool) -> None:
+        """Write `job` after all earlier jobs, then call `on_done` on the loop, in the same order.
+
+        With `sync`, it and all earlier jobs are durable by then. Until then, do not modify it.
+        """
+
+    @abstractmethod
+    def release(self, index: int) -> None:
+        """After the jobs submitted so far, delete the segments that end before `index`."""
+
+
 class _Write:
-    def __init__(self, job: WalJob, sync: bool, on_done: Callable[[], None] | None) -> None:
+    def __init__(self, job: WalJob, sync: bool, on_done: Callable[[], None]) -> None:
         self.job = job
         self.sync = sync
         self.on_done = on_done
 
 
-class WalThread:
+class WalThread(WalWriter):
     """Owns `wal` from `start` until `stop` returns. Call all methods from the loop's thread.
 
-    Jobs are written in submission order, and their `on_done` callbacks run on the loop in that
-    order. By then a job submitted with `sync` and all earlier ones are durable; other jobs have
-    only been written.
-
-    `_queue` has writes, indexes for `Wal.release`, and None to stop.
+    Its queue has writes, indexes for `Wal.release`, and None to stop.
     """
 
     def __init__(
@@ -56,28 +72,28 @@ class WalThread:
         `observe_write(seconds)` for every write, without the time of its sync.
         """
         self._wal = wal
-        self._loop = loop
+        self._post = loop.call_soon_threadsafe
         self._failed = failed
         self._observe = observe
         self._observe_write = observe_write
-        self._queue: SimpleQueue[_Write | int | None] = SimpleQueue()
+        queue: SimpleQueue[_Write | int | None] = SimpleQueue()
+        self._put, self._get, self._is_empty = queue.put, queue.get, queue.empty
+        self._report = _report
         self._thread = threading.Thread(target=self._run, name="wal", daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
-    def submit(self, job: WalJob, on_done: Callable[[], None] | None = None, *, sync: bool) -> None:
-        """Queue a Ready's writes. The caller must not modify the entries until they are written."""
-        self._queue.put(_Write(job, sync, on_done))
+    def submit(self, job: WalJob, on_done: Callable[[], None], *, sync: bool) -> None:
+        self._put(_Write(job, sync, on_done))
 
     def release(self, index: int) -> None:
-        """Queue a `Wal.release` behind the jobs submitted so far."""
-        self._queue.put(index)
+        self._put(index)
 
     async def stop(self) -> None:
         """Write and report the queued jobs, stop the thread, and close the log. Idempotent."""
         if self._thread.is_alive():
-            self._queue.put(None)
+            self._put(None)
             await asyncio.get_running_loop().run_in_executor(None, self._thread.join)
         # The thread's last callbacks may still be queued: if it has already exited, nothing above
         # has yielded to the loop.
@@ -91,24 +107,23 @@ class WalThread:
             while self._process_group():
                 pass
         except Exception as error:  # `failed` stops the member.
-            self._loop.call_soon_threadsafe(self._failed, error)
+            self._post(self._failed, error)
 
     def _process_group(self) -> bool:
         """Wait for jobs and write all that are queued. Return False after `stop`.
 
         Idle time is used to prepare the log for later writes.
         """
-        queue = self._queue
-        while queue.empty() and self._wal.prepare():
+        while self._is_empty() and self._wal.prepare():
             pass
         writes: list[_Write] = []
         released = 0
-        while (item := queue.get()) is not None:
+        while (item := self._get()) is not None:
             if isinstance(item, _Write):
                 writes.append(item)
             else:
                 released = max(released, item)
-            if queue.empty():
+            if self._is_empty():
                 break
         if writes:
             self._write(writes)
@@ -119,23 +134,22 @@ class WalThread:
         return item is not None
 
     def _write(self, writes: list[_Write]) -> None:
-        started = time.monotonic()
+        started = _now()
         jobs, sync = [], False
         for write in writes:
             jobs.append(write.job)
             sync |= write.sync
         written_at = self._wal.append_jobs(jobs, sync=sync)
-        seconds = time.monotonic() - started
+        seconds = _now() - started
         if seconds > SLOW_SECONDS:
             _log.warning("wal: slow disk: a write took %.3f s", seconds)
         self._observe_write(written_at - started)
         if sync:
             self._observe(seconds)
         # Wake the loop last: it needs the GIL, which this thread holds until it blocks again.
-        self._loop.call_soon_threadsafe(_report, writes)
+        self._post(self._report, writes)
 
 
 def _report(writes: list[_Write]) -> None:
     for write in writes:
-        if write.on_done is not None:
-            write.on_done()
+        write.on_done()

@@ -36,13 +36,13 @@ from __future__ import annotations
 import errno
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from typing import Final, TypeVar
+from typing import Final
 
-from esker.raft import codec
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import Entry, HardState, Snapshot
+from esker.raft.codec import encode_entries, encode_hard_state, encode_snapshot
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import Entry, Snapshot
 from esker.raft.wal.disk import Disk, DiskLock
 from esker.raft.wal.format import RecordKind
 from esker.raft.wal.replay import Replay, Segment, WalError, WalState, replay_directory
@@ -58,7 +58,7 @@ _RESERVE = "reserve"
 _NEXT = "next.tmp"
 
 _log = logging.getLogger("raft.wal.wal")
-_T = TypeVar("_T")
+_now: Final = time.monotonic
 
 
 class WalFailed(WalError):
@@ -73,7 +73,7 @@ class Wal:
     """An open log. All methods block, and only one thread may use it at a time.
 
     written_bytes   the total size of the records written since it was opened
-    database_bytes  returns the size of the state machine's file, on the thread that uses the log
+    database_bytes  the size of the state machine's file. Any thread may set it.
     _reserved       the size that the reserve was last asked to have
     _segments       all segments, oldest first
     _current        the last segment's file
@@ -98,7 +98,7 @@ class Wal:
     ) -> None:
         """Use `create` or `open` instead."""
         self.written_bytes = 0
-        self.database_bytes: Callable[[], int] = lambda: 0
+        self.database_bytes = 0
         self._disk = disk
         self._path = path
         self._lock = lock
@@ -187,20 +187,24 @@ class Wal:
     def append(
         self,
         hard_state: HardState | None,
-        entries: Sequence[Entry],
+        entries: list[Entry],
         snapshot: Snapshot | None,
         *,
         sync: bool,
     ) -> None:
         """Write one job; with `sync`, it is durable on return. Raises WalFailed."""
-        self.append_jobs((WalJob(hard_state, entries, snapshot),), sync=sync)
+        self.append_jobs([WalJob(hard_state, entries, snapshot)], sync=sync)
 
-    def append_jobs(self, jobs: Sequence[WalJob], *, sync: bool) -> float:
+    def append_jobs(self, jobs: list[WalJob], *, sync: bool) -> float:
         """Like `append` for several jobs, with one write and at most one fsync.
 
         Returns the `time.monotonic()` between the two.
         """
-        return self._guarded(lambda: self._append(jobs, sync))
+        self._check_usable()
+        try:
+            return self._append(jobs, sync)
+        except OSError as error:
+            raise self._failed(error) from error
 
     def prepare(self) -> bool:
         """Do a millisecond or two of work that speeds up later writes. False if there is none.
@@ -208,14 +212,22 @@ class Wal:
         A step grows the reserve, zeroes preallocated space or, once the segment is half full,
         creates the next one.
         """
-        return self._guarded(self._prepare)
+        self._check_usable()
+        try:
+            return self._prepare()
+        except OSError as error:
+            raise self._failed(error) from error
 
     def release(self, index: int) -> None:
         """Delete all but the newest of the segments that end before `index`.
 
         Segments after the latest valid marker are kept, because replay starts there.
         """
-        self._guarded(lambda: self._release(min(index, self._marker + 1)))
+        self._check_usable()
+        try:
+            self._release(min(index, self._marker + 1))
+        except OSError as error:
+            raise self._failed(error) from error
 
     def close(self) -> None:
         """Close the files without syncing, and release the lock. Idempotent."""
@@ -226,47 +238,42 @@ class Wal:
             if held is not None:
                 held.close()
 
-    def _guarded(self, action: Callable[[], _T]) -> _T:
+    def _check_usable(self) -> None:
         if self._failure is not None:
             raise WalFailed(f"the WAL failed earlier: {self._failure}") from self._failure
         assert not self._closed, "the WAL is closed"
-        try:
-            return action()
-        except OSError as error:
-            self._failure = error
-            if error.errno == errno.ENOSPC:
-                self._give_up_reserve()
-            raise WalFailed(f"the WAL in {self._path} cannot be written: {error}") from error
 
-    def _give_up_reserve(self) -> None:
-        # If even this fails, the original error is the one worth reporting.
-        with suppress(OSError):
-            self._disk.remove(self._join(_RESERVE))
+    def _failed(self, error: OSError) -> WalFailed:
+        self._failure = error
+        if error.errno == errno.ENOSPC:
+            with suppress(OSError):  # The original error is the one worth reporting.
+                self._disk.remove(self._join(_RESERVE))
+        return WalFailed(f"the WAL in {self._path} cannot be written: {error}")
 
-    def _append(self, jobs: Sequence[WalJob], sync: bool) -> float:
+    def _append(self, jobs: list[WalJob], sync: bool) -> float:
         records: list[tuple[int, bytes]] = []
         hard_state, last_index, marker = self._hard_state, self._last_index, self._marker
         for job in jobs:
             if job.snapshot is not None:
-                records.append((RecordKind.SNAPSHOT, codec.encode_snapshot(job.snapshot)))
+                records.append((RecordKind.SNAPSHOT, encode_snapshot(job.snapshot)))
                 marker = max(marker, job.snapshot.index)
                 last_index = max(last_index, marker)
             if job.entries:
                 first = job.entries[0].index
                 assert first <= last_index + 1, f"gap in the log: {first} follows {last_index}"
-                records.append((RecordKind.ENTRIES, codec.encode_entries(job.entries)))
+                records.append((RecordKind.ENTRIES, encode_entries(job.entries)))
                 last_index = job.entries[-1].index
             if job.hard_state is not None:
                 hard_state = job.hard_state
-        if hard_state != self._hard_state:
-            records.append((RecordKind.HARD_STATE, codec.encode_hard_state(hard_state)))
+        if not self._hard_state.equals(hard_state.term, hard_state.vote, hard_state.commit):
+            records.append((RecordKind.HARD_STATE, encode_hard_state(hard_state)))
         assert marker <= hard_state.commit, f"a marker at {marker} beyond {hard_state.commit}"
         if records:
             if not self._current.has_room(records):
                 self._cut(size_of(records))
             self.written_bytes += self._current.write(records)
             self._hard_state, self._last_index, self._marker = hard_state, last_index, marker
-        written_at = time.monotonic()
+        written_at = _now()
         if sync:
             self._sync()
         return written_at
@@ -280,7 +287,7 @@ class Wal:
     # -- segments --------------------------------------------------------------------------------
 
     def _prepare(self) -> bool:
-        if (size := _scaled(self.database_bytes(), self._reserve_bytes)) > self._reserved:
+        if (size := _scaled(self.database_bytes, self._reserve_bytes)) > self._reserved:
             self._reserved = size
             _grow_reserve(self._disk, self._path, size)
             return True
@@ -299,7 +306,7 @@ class Wal:
         return False
 
     def _create_next(self) -> SegmentFile:
-        size = _scaled(self.database_bytes(), self._segment_bytes)
+        size = _scaled(self.database_bytes, self._segment_bytes)
         return SegmentFile.create(self._disk, self._join(_NEXT), size)
 
     def _cut(self, room: int) -> None:

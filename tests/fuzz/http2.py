@@ -15,6 +15,8 @@ from typing import Any
 
 import atheris
 
+from esker.protocol.http2.headers import HeaderDecoder
+
 with atheris.instrument_imports(include=["esker", "hpack"]):
     import hpack
 
@@ -35,8 +37,8 @@ class CheckedParser(HeaderParser):
     def __init__(self) -> None:
         super().__init__(_without_timeout)
 
-    def parse(self, decoder: hpack.Decoder, block: bytes) -> tuple[ParsedHeaders, bytes]:
-        stateless = decoder.header_table_size == 0
+    def parse(self, decoder: HeaderDecoder, block: bytes) -> tuple[ParsedHeaders, bytes]:
+        stateless = not decoder.has_table
         parsed, timeout = super().parse(decoder, block)
         for name, value in parsed.head:
             assert name == name.lower() and not set(value) & set(b"\0\r\n"), (name, value)
@@ -46,7 +48,7 @@ class CheckedParser(HeaderParser):
             fields: Any = reference.decode(block, raw=True)
             assert parsed.head == _without_timeout(fields), "the cache returned other headers"
             assert timeout == next((v for name, v in fields if name == b"grpc-timeout"), b"")
-            assert decoder.header_table_size == reference.header_table_size
+            assert decoder.has_table == bool(reference.header_table_size)
         return parsed, timeout
 
 

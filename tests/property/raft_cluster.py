@@ -21,9 +21,9 @@ from esker.raft.core.errors import ConfChangeRejected, ProposalDropped
 from esker.raft.core.kinds import EntryType, MessageType, Role
 from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
-from esker.raft.core.ready import Ready
+from esker.raft.core.ready import HardState, Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from tests.raft_status import status_of
 
 FIRST = Snapshot(1, 1, ConfState(voters=(1, 2, 3)))

@@ -122,7 +122,7 @@ def test_entries(data: bytes) -> None:
 NUMBERS = st.integers(-1, 2**64 - 1)
 MESSAGES = st.builds(
     Message,
-    type=st.sampled_from([*map(int, MessageType), 0, 99]),
+    type=st.sampled_from([*range(MessageType.TIMEOUT_NOW + 2), 99]),
     to=NUMBERS,
     sender=NUMBERS,
     term=NUMBERS,

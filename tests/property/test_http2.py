@@ -64,9 +64,9 @@ class Pair:
         self.server.feed(data)
         while (event := self.server.next_event()) is not NEED_DATA:
             match event:
-                case Headers(stream, head, _, ended):
+                case Headers(stream=stream, head=head, ended=ended):
                     self.heads[stream], self.bodies[stream] = head, b""
-                case Data(stream, data, ended):
+                case Data(stream=stream, data=data, ended=ended):
                     self.bodies[stream] += data
                     self.server.allow(stream, 0)
                 case Reset() | None:

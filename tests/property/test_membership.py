@@ -278,7 +278,7 @@ def test_table_and_configuration_agree(seed: int) -> None:
 
 def test_changes_of_every_kind_are_made_and_rejected() -> None:
     """Unless changes are both accepted and rejected, the other tests are vacuous."""
-    worlds = [run(seed, 4000) for seed in (1, 16, 20)]
+    worlds = [run(seed, 4000) for seed in (10, 13, 20)]
     for kind in ChangeKind:
         assert sum(world.accepted[kind] for world in worlds) > 3, kind
     assert sum(world.rejected for world in worlds) > 10

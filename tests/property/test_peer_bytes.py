@@ -75,7 +75,9 @@ def cut(data: bytes, edges: list[int]) -> list[bytes]:
 cuts = st.lists(st.integers(0, 5000), max_size=6)
 frames = st.one_of(
     st.just(GOOD_FRAME),
-    st.builds(pack_frame, st.sampled_from(FrameType), st.binary(max_size=40)),
+    st.builds(
+        pack_frame, st.integers(FrameType.MESSAGE, FrameType.DESCRIPTION), st.binary(max_size=40)
+    ),
     st.binary(max_size=40),
 )
 

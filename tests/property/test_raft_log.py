@@ -8,8 +8,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from esker.raft.core.errors import EntriesCompacted, Unavailable
 from esker.raft.core.log import RaftLog
+from esker.raft.core.ready import HardState
 from esker.raft.core.storage import MemoryStorage, entries_bytes, payload_bytes
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from tests.examples import examples
 
 NO_LIMIT = 1 << 30

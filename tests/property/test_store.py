@@ -122,7 +122,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert self._apply(ops) == expected
         txn = self.twin.write()
         run(txn, ops)
-        events = txn.changes()
+        events = [event.decoded() for event in txn.changes]
         main = txn.end()
         assert self.twin.current_rev == self.model.revision
         assert events_between(self.twin, main, main + 1) == events or not events

@@ -11,8 +11,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.wal.replay import CorruptWal, WalState
 from esker.raft.wal.wal import Wal
 from tests.examples import examples
@@ -107,7 +107,7 @@ def value(random: Random, size_max: int) -> bytes:
 
 def random_job(random: Random, model: LogModel, size_max: int = 1500) -> WalJob:
     """A random follower job: new entries, overwritten entries, a commit, a vote, or a snapshot."""
-    term, vote, commit = model.hard_state
+    term, vote, commit = model.hard_state.term, model.hard_state.vote, model.hard_state.commit
     term = max(term, model.last_term)
     kind = random.choice(
         ("append", "append", "append", "overwrite", "commit", "vote", "checkpoint", "install")

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from esker.mvcc.compaction import Compaction
-from esker.mvcc.kv import WatchMessage, WatchOptions, event_bytes
+from esker.mvcc.kv import WatchMessage, WatchOptions
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
@@ -191,7 +191,7 @@ class Client:
     def get_events(self, reader: Reader, response: WatchMessage) -> None:
         assert response.notice is not None and response.notice.events
         self.check_size(reader, response)
-        reader.fragments += response.notice.events
+        reader.fragments += [event.decoded() for event in response.notice.events]
         self.within = reader if response.fragment else None
         if response.fragment:
             assert reader.options.fragment
@@ -216,7 +216,7 @@ class Client:
         """Check the size of a message. A message with a single event may exceed the limit."""
         assert response.notice is not None
         limits, options = self.machine.watches.limits, reader.options
-        size = sum(map(event_bytes, response.notice.events))
+        size = sum(event.size for event in response.notice.events)
         assert size == response.notice.size
         if len(response.notice.events) > 1 and options.fragment:
             assert size <= limits.fragment_bytes

@@ -17,7 +17,7 @@ from esker.mvcc.lmdb import backend, readers
 from esker.node.member.build import Builder
 from esker.protocol.messages import PutRequest
 from esker.raft.driver.checkpoints import ENTRY_OBJECT_BYTES
-from esker.raft.driver.config import DriverConfig
+from esker.raft.driver.config import LOG_BYTES_MAX, DriverConfig
 from tests.simulation.history import Violation
 from tests.simulation.sim_cluster import RESERVE_BYTES, SimCluster, SimMember
 from tests.simulation.workload import KvClient
@@ -80,7 +80,7 @@ class Footprint:
 
     def lift(self) -> None:
         """End the scaling. Otherwise the clients could outrun every snapshot."""
-        self._log_bytes = limit = DriverConfig.log_bytes_max
+        self._log_bytes = limit = LOG_BYTES_MAX
         backend.OVERLAY_BYTES_MAX = readers.SPARE_BYTES_MIN = limit // 4
         for config in self._configs:
             object.__setattr__(config, "log_bytes_max", limit)

@@ -32,7 +32,7 @@ class Applied:
 
     index: int
     term: int
-    type: EntryType
+    type: int
     data: bytes
     committed_in: int
     """The term of the first member that applied the entry: the commit term, or a later one."""
@@ -130,17 +130,15 @@ class History:
                 self._committed(member, entry, EntryType.NORMAL)
             return apply(entries)
 
-        def apply_normal(
-            index: int, term: int, data: bytes, request: Any = None, *, needs_result: bool = True
-        ) -> Any:
+        def apply_normal(entry: CommittedEntry, request: Any, needs_result: bool) -> Any:
             # Request the result of every entry, so that results can be compared across members.
             nonlocal effects
             backend.effects = effects
-            result = normal(index, term, data, request)
+            result = normal(entry, request, True)
             # A compaction may write to the same backend between two slices of an entry.
             effects = backend.effects if result is UNFINISHED else 0
             if result is not UNFINISHED:
-                self._executed(member, index, result, backend.effects)
+                self._executed(member, entry.index, result, backend.effects)
             return result
 
         def apply_conf_change(
@@ -160,7 +158,7 @@ class History:
         replica.apply_entry = apply_normal
         replica.apply_conf_change = apply_conf_change  # type: ignore[method-assign]
 
-    def _committed(self, member: SimMember, entry: CommittedEntry, kind: EntryType) -> None:
+    def _committed(self, member: SimMember, entry: CommittedEntry, kind: int) -> None:
         index = entry.index
         first = self.entries.get(index)
         if first is None:
@@ -183,10 +181,10 @@ class History:
             )
         first.members.append(member.name)
 
-    def _check_id(self, entry: CommittedEntry, kind: EntryType) -> None:
+    def _check_id(self, entry: CommittedEntry, kind: int) -> None:
         """Request IDs are never reused, or a client could receive another client's response."""
         if kind != EntryType.NORMAL or not entry.data:
-            self.kinds[kind.name] += 1
+            self.kinds["NORMAL" if kind == EntryType.NORMAL else "CONF_CHANGE"] += 1
             return
         number, request = decode(entry.data)
         self.kinds[type(request).__name__.removesuffix("Request")] += 1

@@ -11,6 +11,8 @@ or if a seed fails without any bug.
 from __future__ import annotations
 
 import argparse
+import builtins
+import dis
 import importlib
 import inspect
 import itertools
@@ -118,6 +120,9 @@ def _wrong_code(change: Change) -> CodeType:
     code: CodeType = made[function.__name__].__code__
     if code.co_freevars != function.__code__.co_freevars:
         raise CannotPlant(f"{change.function} closes over {function.__code__.co_freevars}")
+    used = {step.argval for step in dis.get_instructions(code) if step.opname == "LOAD_GLOBAL"}
+    if unknown := used - {*function.__globals__, *vars(builtins)}:
+        raise CannotPlant(f"{change.function} would merely crash: it has no {unknown}")
     return code
 
 

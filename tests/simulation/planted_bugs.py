@@ -43,7 +43,7 @@ RAFT = (
         (
             "raft.driver.ready_handler:ReadyHandler._write",
             "job = WalJob(ready.hard_state, ",
-            "job = WalJob(ready.hard_state and ready.hard_state._replace(vote=0), ",
+            "job = WalJob((now := ready.hard_state) and type(now)(now.term, 0, now.commit), ",
         ),
     ),
     bug(
@@ -60,7 +60,7 @@ RAFT = (
         "the log is not written when only the term or the vote has changed",
         (
             "raft.core.raw_node:RawNode.ready",
-            "or (raft.term, raft.vote) != (before.term, before.vote)",
+            "or raft.term != before.term\n        or raft.vote != before.vote",
             "or False",
         ),
     ),
@@ -206,6 +206,11 @@ READS = (
             "elif raft.tracker.is_only_voter(raft.id):",
             "elif True:",
         ),
+    ),
+    bug(
+        "read-confirmed-by-any-term",
+        "a follower's read confirms a leader whatever term the follower is in",
+        ("raft.core.read_index:on_leader", "message.log_term == raft.term and ", ""),
     ),
     bug(
         "read-before-first-commit",

@@ -19,7 +19,7 @@ _FOOTPRINT = (
         "a member takes entries however far its database lags",
         (
             "raft.driver.ready_handler:ReadyHandler.has_room_for",
-            "if not self._checkpoints.is_full:",
+            "if not self._checkpoints.is_full or not message.entries:",
             "if True:",
         ),
     ),

@@ -66,7 +66,7 @@ _PERMISSIONS = (
         "a watch goes on after its user lost the permission to read its keys",
         (
             "node.services.watch:WatchSession.flush",
-            "if self._auth_revision != self._current_auth_revision():",
+            "if (revision := self._current_auth_revision()) != self._auth_revision:",
             "if False:",
         ),
     ),

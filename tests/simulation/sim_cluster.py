@@ -24,6 +24,7 @@ from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
+from esker.node.replication.replica import Replica
 from esker.node.server.sniffer import Sniffer
 from esker.node.storage.damage import remove_note
 from esker.raft.wal.wal import Wal
@@ -89,6 +90,10 @@ class Volume(NamedTuple):
     @classmethod
     def empty(cls) -> Volume:
         return cls(Directory(), DatabaseFile())
+
+
+class _Replica(Replica):
+    """Unlike a compiled class, this lets `History` wrap the methods of an instance."""
 
 
 class _Port:
@@ -377,6 +382,7 @@ class SimMember:
             jitter=random.randrange,
             clock_revision=cluster.clock_revision,
             backend=backend,
+            replica=_Replica,
             excerpt=backend,
             wal_thread=wal_thread,
             transport=transport,

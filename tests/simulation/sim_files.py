@@ -21,7 +21,8 @@ from esker.node.files.bootstrap import (
 )
 from esker.node.files.etcd_files.directory import EtcdDirectory, EtcdProgress
 from esker.protocol.messages import Member
-from esker.raft.core.types import HardState, Snapshot
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import Snapshot
 from tests.simulation.sim_backend import DatabaseFile, SimBackend, StateFile
 
 if TYPE_CHECKING:

@@ -26,6 +26,7 @@ from esker.raft.net.transport import (
     PeerUnavailable,
     SnapshotSink,
     SnapshotSource,
+    Transport,
 )
 from tests.faulty_disk import PowerCut
 from tests.simulation.journal import Journal
@@ -116,8 +117,8 @@ class Network:
         return seconds + self.clogged.get((sender, receiver), 0.0)
 
 
-class SimTransport:
-    """Implements `raft.net.transport.Transport` for one process of one member."""
+class SimTransport(Transport):
+    """The transport of one process of one member."""
 
     def __init__(
         self,

@@ -6,13 +6,12 @@ import asyncio
 from collections.abc import Callable
 
 from esker.raft.core.ready import WalJob
+from esker.raft.wal.thread import WalWriter
 from esker.raft.wal.wal import Wal
 
 
-class SimWal:
-    """Implements `raft.driver.state_machine.WalWriter`. `seconds()` gives the duration of the
-    next write.
-    """
+class SimWal(WalWriter):
+    """`seconds()` gives the duration of the next write."""
 
     def __init__(
         self,
@@ -25,14 +24,14 @@ class SimWal:
         self._seconds = seconds
         self._failed = failed
         self._loop = asyncio.get_running_loop()
-        self._waiting: list[tuple[WalJob, Callable[[], None] | None, bool]] = []
+        self._waiting: list[tuple[WalJob, Callable[[], None], bool]] = []
         self._release = 0
         self._busy = False
 
     def start(self) -> None:
         """Do nothing: there is no thread to start."""
 
-    def submit(self, job: WalJob, on_done: Callable[[], None] | None = None, *, sync: bool) -> None:
+    def submit(self, job: WalJob, on_done: Callable[[], None], *, sync: bool) -> None:
         self._waiting.append((job, on_done, sync))
         self._begin()
 
@@ -60,8 +59,7 @@ class SimWal:
             return
         self._busy = False
         for _, on_done, _ in writes:
-            if on_done is not None:
-                on_done()
+            on_done()
         if self._waiting or self._release:
             self._begin()
 

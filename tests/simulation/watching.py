@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from msgspec.structs import replace
-
 from esker.mvcc.kv import Notice, WatchMessage, WatchOptions
-from esker.node.kv.watches import Subscription
+from esker.node.kv.watches import Receiver, Subscription
 from esker.node.member.parts import Parts
+from esker.node.runtime.sessions import Sink
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from esker.protocol.codec.protobuf import writer
@@ -97,17 +95,21 @@ class _Stream:
         raise NotImplementedError
 
     def _joined(self, response: WatchMessage) -> WatchMessage | None:
-        """Reassemble a fragmented response. Return None while fragments are missing."""
+        """Reassemble a fragmented response, with decoded events. None while some are missing."""
         if response.notice is None:
             return response
-        self._fragments += response.notice.events
+        self._fragments += tuple(map(self._decoded, response.notice.events))
         if response.fragment:
             return None
         events, self._fragments = self._fragments, ()
-        return replace(response, notice=Notice(response.notice.revision, events, 0))
+        notice = Notice(response.notice.revision, list(events), 0)
+        return WatchMessage(response.watch_id, response.revision, notice)
+
+    def _decoded(self, event: Any) -> Event:
+        return event if isinstance(event, Event) else event.decoded()
 
 
-class _DirectStream(_Stream):
+class _DirectStream(_Stream, Receiver):
     """A stream that subscribes to a member directly and drains it whenever it is notified.
 
     Real clients multiplex watchers on one stream, so a second watcher competes for the queue. Its
@@ -138,7 +140,7 @@ class _DirectStream(_Stream):
     def full(self) -> bool:
         return self.deaf
 
-    def flush(self) -> None:
+    def flush(self, is_last: bool) -> None:
         taken = self._subscription.stream.take()
         responses = [self._joined(each) for each in taken if each.watch_id != _NEIGHBOR_ID]
         self._arrival = max(self._arrival + 1e-9, self._loop.time() + _WIRE_SECONDS)
@@ -200,7 +202,7 @@ class _GrpcStream(_Stream):
             self._ended = True
             return
         decoded = read(WatchResponse, part.data)
-        notice = Notice(decoded.revision, tuple(decoded.events), 0) if decoded.events else None
+        notice = Notice(decoded.revision, decoded.events, 0) if decoded.events else None
         response = self._joined(
             WatchMessage(
                 decoded.watch_id,
@@ -351,7 +353,7 @@ class Watcher(Client):
             log.due = response.compact_revision
             return False
         elif response.notice is not None:
-            events = response.notice.events
+            events = tuple(response.notice.events)
             note(
                 "events", self.name, response.notice.revision, [_describe(each) for each in events]
             )
@@ -365,7 +367,7 @@ class Watcher(Client):
 
 
 @dataclass(slots=True)
-class WatchAudit:
+class WatchAudit(Sink):
     """One watch stream's responses, each with the member's applied index when it was sent.
 
     `ended` is why the stream closed. If it was still open at the end of the run, `last` is the
@@ -380,7 +382,6 @@ class WatchAudit:
     responses: list[tuple[int, WatchMessage]] = field(default_factory=list)
     ended: str = ""
     last: int = 0
-    full: bool = False
     session: WatchSession | None = None
     closed: bool = False
 
@@ -398,13 +399,11 @@ class WatchAudit:
         if self.session is not None:
             self.session.close()
 
-    # -- node.services.methods.Sink
-
     def encode_ahead(self, _notice: Notice) -> bool:
         """Do nothing: this sink does not encode responses."""
         return True
 
-    def send(self, responses: Sequence[WatchMessage]) -> None:
+    def send(self, responses: list[WatchMessage], now: bool = False) -> None:
         for response in responses:
             self.responses.append((self.parts.consensus.applied_index, response))
             if response.canceled:

@@ -21,9 +21,9 @@ from esker.raft.core.errors import ConfChangeRejected, RaftError
 from esker.raft.core.kinds import EntryType, MessageType, Role
 from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
-from esker.raft.core.ready import AppendMark, Ready
+from esker.raft.core.ready import AppendMark, HardState, Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from tests.raft_status import status_of
 from tests.traces.datadriven import Command
 
@@ -400,8 +400,9 @@ def describe_entries(entries: list[Entry]) -> str:
 
 
 def describe_message(message: Message) -> str:
-    kind = MessageType(message.type)
-    text = f"{message.sender}>{message.to} {kind.name}"
+    kind = message.type
+    name = next(name for name, number in vars(MessageType).items() if number == kind)
+    text = f"{message.sender}>{message.to} {name}"
     if message.term:
         text += f" term {message.term}"
     if kind == MessageType.APPEND:
@@ -425,7 +426,8 @@ def describe_message(message: Message) -> str:
         text += f" {describe_entries(message.entries)}"
     elif kind in (MessageType.READ_INDEX, MessageType.READ_INDEX_RESPONSE):
         text += f" token {message.context}"
-        text += f" index {message.index}" if kind == MessageType.READ_INDEX_RESPONSE else ""
+        is_response = kind == MessageType.READ_INDEX_RESPONSE
+        text += f" index {message.index}" if is_response else f" in term {message.log_term}"
     elif kind == MessageType.TRANSFER_LEADER:
         text += f" target {message.context}"
     return text

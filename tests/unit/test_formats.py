@@ -14,7 +14,9 @@ import msgspec
 from esker.mvcc.lmdb.checksums import FORMAT
 from esker.node.apply.requests import KINDS
 from esker.node.apply.schema import TABLES
+from esker.raft.core.kinds import EntryType, MessageType
 from esker.raft.core.versions import OLDEST_PEER_VERSION, PROTOCOL_VERSION
+from esker.raft.net.framing import FrameType
 from esker.raft.wal.format import FORMAT_VERSION
 from tests import baseline
 
@@ -42,6 +44,9 @@ def describe(annotation: Any) -> Iterator[str]:
         return
     if issubclass(annotation, IntEnum):
         yield f"{annotation.__name__}: " + " ".join(f"{each.name}={each}" for each in annotation)
+    elif annotation in (EntryType, MessageType, FrameType):
+        numbers = (f"{name}={each}" for name, each in vars(annotation).items() if name.isupper())
+        yield f"{annotation.__name__}: {' '.join(numbers)}"
     elif issubclass(annotation, msgspec.Struct):
         fields = msgspec.structs.fields(annotation)
         layout = "array" if annotation.__struct_config__.array_like else "map"

@@ -93,8 +93,8 @@ class ClientEndpoint(Endpoint):
     def _header_block(self, stream_id: int, block: bytes, ended: bool) -> Event | None:
         head = self._cache.get(block)
         if head is None:
-            head = self._parse(headers.decode(self._decoder, block))
-            has_table = self._decoder.header_table.maxsize != 0
+            head = self._parse(self._decoder.decode(block))
+            has_table = self._decoder.has_table
             if has_table or len(self._cache) >= _CACHE_ENTRIES_MAX:
                 self._cache.clear()
             if not has_table:

@@ -54,7 +54,7 @@ class Connection(Endpoint):
     def _header_block(self, stream_id: int, block: bytes, ended: bool) -> Event | None:
         try:
             if stream_id <= self.last_id:
-                return self._trailers(stream_id, headers.decode(self._decoder, block), ended)
+                return self._trailers(stream_id, self._decoder.decode(block), ended)
             self.last_id = stream_id
             parsed, timeout = self._parser.parse(self._decoder, block)
         except MalformedRequest:

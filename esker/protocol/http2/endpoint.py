@@ -22,8 +22,6 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
-import hpack
-
 from esker.protocol.http2 import frames
 from esker.protocol.http2.events import Data, Event, Reset
 from esker.protocol.http2.frames import (
@@ -46,7 +44,7 @@ from esker.protocol.http2.frames import (
     frame,
 )
 from esker.protocol.http2.guard import Guard
-from esker.protocol.http2.headers import LIST_BYTES_MAX
+from esker.protocol.http2.headers import LIST_BYTES_MAX, HeaderDecoder
 from esker.protocol.http2.sender import Http2Stream, Sender
 
 CONNECTION_WINDOW: Final = 4 << 20
@@ -88,7 +86,7 @@ class Endpoint:
         self.sender = sender
         self.peer_settings: dict[int, int] = {}
         self.last_id = -1
-        self._decoder = hpack.Decoder(LIST_BYTES_MAX)
+        self._decoder = HeaderDecoder()
         self._guard = Guard()
         self._buffer = b""
         self._offset = self._unacknowledged = 0

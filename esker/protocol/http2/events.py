@@ -4,41 +4,43 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
+from mypy_extensions import mypyc_attr
+
+from esker.protocol.value import Value
 
 
-class Headers(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class Headers(Value):
     """A new request, or a response's headers or trailers. `head` is the parser's result, and
     `timeout` a request's `grpc-timeout`.
     """
 
-    stream: int
-    head: Any
-    timeout: bytes
-    ended: bool
+    def __init__(self, stream: int, head: Any, timeout: bytes, ended: bool) -> None:
+        self.stream, self.head, self.timeout, self.ended = stream, head, timeout, ended
 
 
-class Data(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class Data(Value):
     """Part of a body. With `ended`, it is the last part."""
 
-    stream: int
-    data: bytes
-    ended: bool
+    def __init__(self, stream: int, data: bytes, ended: bool) -> None:
+        self.stream, self.data, self.ended = stream, data, ended
 
 
-class Reset(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class Reset(Value):
     """The stream is gone: the peer has canceled it, or has violated the protocol on it."""
 
-    stream: int
-    code: int
+    def __init__(self, stream: int, code: int) -> None:
+        self.stream, self.code = stream, code
 
 
-class GoAway(msgspec.Struct, frozen=True, gc=False):
+@mypyc_attr(acyclic=True)
+class GoAway(Value):
     """The server is closing the connection, and has not processed the streams after `stream`."""
 
-    stream: int
-    code: int
-    message: bytes
+    def __init__(self, stream: int, code: int, message: bytes) -> None:
+        self.stream, self.code, self.message = stream, code, message
 
 
 Event = Headers | Data | Reset | GoAway

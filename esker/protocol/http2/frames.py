@@ -14,6 +14,7 @@ PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 HEADER: Final = Struct(">IBI")
 """`length << 8 | kind`, flags and stream ID. `struct` has no 3-byte integer."""
+_pack_header: Final = HEADER.pack
 HEADER_BYTES: Final = 9
 FRAME_BYTES: Final = 16384
 """The default maximum payload. We neither send nor accept larger frames."""
@@ -77,7 +78,7 @@ class ConnectionFailed(Exception):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | memoryview = b"") -> bytes:
-    return HEADER.pack(len(payload) << 8 | kind, flags, stream) + payload
+    return _pack_header(len(payload) << 8 | kind, flags, stream) + payload
 
 
 def window_update(stream: int, increment: int) -> bytes:

@@ -54,20 +54,28 @@ class ParsedHeaders(NamedTuple):
     content_length: int | None
 
 
-def decode(decoder: hpack.Decoder, block: bytes) -> Fields:
-    """Return the fields of a header block. Raises ConnectionFailed."""
-    # RFC 7541 needs at most two. The library accepts any number, and 64 KiB of them would block
-    # the event loop for 100 ms.
-    if _THREE_SIZE_UPDATES.match(block):
-        raise ConnectionFailed(ErrorCode.COMPRESSION_ERROR, "too many table size updates")
-    try:
-        fields: Any = decoder.decode(block, raw=True)
-    except hpack.OversizedHeaderListError:
-        raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too many headers") from None
-    except hpack.HPACKError:
-        # The library's message quotes the block, and might not fit into a GOAWAY frame.
-        raise ConnectionFailed(ErrorCode.COMPRESSION_ERROR, "invalid header block") from None
-    return list(fields)
+class HeaderDecoder:
+    """One connection's HPACK state. While it `has_table`, equal blocks can differ in meaning."""
+
+    def __init__(self) -> None:
+        self._decoder = hpack.Decoder(LIST_BYTES_MAX)
+        self.has_table = True
+
+    def decode(self, block: bytes) -> Fields:
+        """Return the fields of a header block. Raises ConnectionFailed."""
+        # RFC 7541 needs at most two. The library accepts any number, and 64 KiB of them would block
+        # the event loop for 100 ms.
+        if _THREE_SIZE_UPDATES.match(block):
+            raise ConnectionFailed(ErrorCode.COMPRESSION_ERROR, "too many table size updates")
+        try:
+            fields: Any = self._decoder.decode(block, raw=True)
+        except hpack.OversizedHeaderListError:
+            raise ConnectionFailed(ErrorCode.ENHANCE_YOUR_CALM, "too many headers") from None
+        except hpack.HPACKError:
+            # The library's message quotes the block, and might not fit into a GOAWAY frame.
+            raise ConnectionFailed(ErrorCode.COMPRESSION_ERROR, "invalid header block") from None
+        self.has_table = self._decoder.header_table_size != 0
+        return list(fields)
 
 
 def validate_request(fields: Fields) -> int | None:
@@ -129,12 +137,12 @@ class HeaderParser:
         self._parse = parse
         self._cache: dict[object, ParsedHeaders] = {}
 
-    def parse(self, decoder: hpack.Decoder, block: bytes) -> tuple[ParsedHeaders, bytes]:
+    def parse(self, decoder: HeaderDecoder, block: bytes) -> tuple[ParsedHeaders, bytes]:
         """Return a request's headers and its `grpc-timeout`, which may be empty.
 
         Raises ConnectionFailed or MalformedRequest.
         """
-        if decoder.header_table.maxsize == 0:
+        if not decoder.has_table:
             parsed = self._cache.get(block)
             if parsed is not None:
                 return parsed, b""
@@ -142,12 +150,12 @@ class HeaderParser:
             parsed = self._cache.get(key)
             if parsed is not None:
                 return parsed, timeout
-        fields = decode(decoder, block)
+        fields = decoder.decode(block)
         content_length = validate_request(fields)
         parsed = ParsedHeaders(self._parse(fields), content_length)
         timeouts = [value for name, value in fields if name == _TIMEOUT]
         is_small = len(block) <= _CACHED_BLOCK_BYTES_MAX and len(fields) <= _CACHED_FIELDS_MAX
-        if decoder.header_table.maxsize == 0 and is_small:
+        if is_small and not decoder.has_table:
             self._store(block, timeouts, parsed)
         return parsed, timeouts[0] if timeouts else b""
 

@@ -42,7 +42,6 @@ from esker.mvcc.schema import (
 )
 from esker.mvcc.state import FIRST_REV
 from esker.node.apply.auth_store import AuthRole, AuthState, User
-from esker.node.apply.lessor import LeaseRecord
 from esker.node.apply.prefix_quotas import PrefixQuota
 from esker.node.apply.schema import (
     ALARM,
@@ -58,6 +57,7 @@ from esker.node.apply.schema import (
     PAST,
     PREFIX_QUOTAS,
     QUOTA,
+    LeaseRecord,
     alarm_key,
     alarm_of,
     id_key,

@@ -8,7 +8,7 @@ from esker.mvcc.steps import LongWork
 from esker.node.codec.protobuf_codec import prefix
 from esker.node.kv.reader import response_bytes
 from esker.node.runtime.memory import Hold
-from esker.node.server.calls import UnaryCall
+from esker.node.server.calls import Reply, UnaryCall
 from esker.node.server.connections import READ_TIMEOUT_SECONDS
 from esker.node.server.grpc.messages import Inbox, RpcConnection
 from esker.node.server.grpc.request import OK_TRAILERS, GrpcHead, trailers
@@ -25,7 +25,7 @@ from esker.protocol.status import (
 )
 
 
-class GrpcCall:
+class GrpcCall(Reply):
     """One unary RPC: receiving, executing, encoding, sending.
 
     - `deadline`: the time at which the client gives up, or infinity.
@@ -52,9 +52,7 @@ class GrpcCall:
         self._receiving_since: float | None = connection.connections.now
         self._inbox: Inbox | None = None
         self._encoding: Hold | None = None
-        self._call = UnaryCall(
-            connection.account, credentials, self._respond, connection.received_at
-        )
+        self._call = UnaryCall(connection.account, credentials, self, connection.received_at)
 
     def feed(self, data: bytes, *, last: bool) -> None:
         """Take part of the request. The last part starts the call."""
@@ -103,19 +101,19 @@ class GrpcCall:
         calls.counters.received_bytes += len(body)
         self._call.begin(calls, self._route, body)
 
-    def _respond(self, response: object) -> int:
-        if isinstance(response, Exception):
-            self._reject(response)
+    def respond(self, result: object) -> int:
+        if isinstance(result, Exception):
+            self._reject(result)
             return 0
         route = self._route
         try:
-            steps = None if route.slices is None else route.slices(response)
+            steps = route.slices(result)
             if steps is not None:
                 self._encoding = Hold(self._connection.account)
-                self._encoding.resize(size := response_bytes(response))
+                self._encoding.resize(size := response_bytes(result))
                 self._encode(LongWork(steps))
                 return size
-            body = route.encode(response)
+            body = route.encode(result)
         except Exception as error:
             self._abort(error)
             return 0

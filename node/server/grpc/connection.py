@@ -15,10 +15,10 @@ from math import inf
 from esker.node.server.connections import (
     READ_TIMEOUT_SECONDS,
     WRITE_TIMEOUT_SECONDS,
-    ClientConnection,
     LingeringConnection,
 )
 from esker.node.server.grpc.call import GrpcCall
+from esker.node.server.grpc.messages import RpcConnection
 from esker.node.server.grpc.request import (
     RESPONSE_HEADERS,
     GrpcHead,
@@ -29,15 +29,15 @@ from esker.node.server.grpc.request import (
 from esker.node.server.grpc.stream import GrpcStream
 from esker.node.server.http.over_http2 import HttpStream
 from esker.node.server.site import Site
+from esker.node.services.methods import Credentials
 from esker.protocol.http2.connection import Connection
 from esker.protocol.http2.endpoint import NEED_DATA
 from esker.protocol.http2.events import Data, Headers
 from esker.protocol.http2.frames import PREFACE, ErrorCode
-from esker.protocol.rpcs import Kind
 from esker.protocol.status import RequestFailed
 
 
-class GrpcConnection(ClientConnection):
+class GrpcConnection(RpcConnection):
     """The connection of one gRPC client.
 
     - `_preface`: the part of the client's preface that is still to come.
@@ -127,7 +127,8 @@ class GrpcConnection(ClientConnection):
             self._update_reading()
 
     def _start_rpc(self, request: Headers) -> None:
-        stream_id, head, deadline = request.stream, request.head, inf
+        head: GrpcHead = request.head
+        stream_id, deadline = request.stream, inf
         if request.timeout and head.route is not None:
             try:
                 deadline = self.calls.now() + parse_timeout(request.timeout)
@@ -149,9 +150,9 @@ class GrpcConnection(ClientConnection):
         if head.version:
             self.calls.counters.count_version(method, head.version)
         if self._user:
-            credentials = credentials._replace(common_name=self._user)
+            credentials = Credentials(credentials.token, self._user, credentials.needs_leader)
         rpc: GrpcCall | GrpcStream
-        if method.rpc.kind is Kind.UNARY:
+        if method.is_unary:
             rpc = self._rpcs[stream_id] = GrpcCall(self, stream_id, head, credentials)
         else:
             rpc = self._rpcs[stream_id] = GrpcStream(self, stream_id, head)
@@ -171,6 +172,17 @@ class GrpcConnection(ClientConnection):
         if not self._flushing:
             self._schedule_flush()
         return self._http2.send(stream_id, headers, data, trailers)
+
+    def send_chunks(self, stream_id: int, headers: bytes, chunks: list[bytes], now: bool) -> int:
+        """Like `send`. With `now`, write immediately, unless a write is scheduled already."""
+        alone = now and not (self._flushing or self.connections.stopping)
+        self._flushing = self._flushing or alone
+        backlog = 0
+        for chunk in chunks:
+            backlog, headers = self.send(stream_id, headers, chunk), b""
+        if alone:
+            self._flush()
+        return backlog
 
     def respond(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes) -> bool:
         """Send the end of a unary response. Unless that leaves a backlog, remove the RPC and return

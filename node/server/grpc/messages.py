@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import zlib
+from abc import abstractmethod
 from collections.abc import Callable
 from math import inf
 from struct import Struct
-from typing import Final, Protocol
+from typing import Final
 
 from esker.node.runtime.memory import Account, Hold
 from esker.node.server.calls import Calls
 from esker.node.server.connections import (
     BODY_BYTES_PER_SECOND_MIN,
     READ_TIMEOUT_SECONDS,
-    Connections,
+    ClientConnection,
 )
 from esker.protocol.status import INTERNAL, MessageTooLarge, RequestFailed
 
@@ -23,23 +23,30 @@ PREFIX_BYTES: Final = 5
 _read_prefix: Final[Callable[[bytes | bytearray, int], tuple[int, int]]] = Struct(">BI").unpack_from
 
 
-class RpcConnection(Protocol):
+class RpcConnection(ClientConnection):
     """What an RPC needs from its `GrpcConnection`, which documents these methods."""
 
     calls: Calls
-    connections: Connections
-    account: Account
-    transport: asyncio.Transport | None
     received_at: float
 
+    @abstractmethod
     def send(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes = b"") -> int: ...
 
+    @abstractmethod
+    def send_chunks(
+        self, stream_id: int, headers: bytes, chunks: list[bytes], now: bool
+    ) -> int: ...
+
+    @abstractmethod
     def respond(self, stream_id: int, headers: bytes, data: bytes, trailers: bytes) -> bool: ...
 
+    @abstractmethod
     def allow(self, stream_id: int, size: int) -> None: ...
 
+    @abstractmethod
     def reset(self, stream_id: int) -> None: ...
 
+    @abstractmethod
     def remove(self, stream_id: int) -> None: ...
 
 
@@ -101,7 +108,7 @@ class MessageReader:
         end = self._offset = start + length
         if end == len(data):
             self._data, self._offset = b"", 0
-        message = data[start:end] if isinstance(data, bytes) else bytes(data[start:end])
+        message = data[start:end] if isinstance(data, bytes) else bytes(memoryview(data)[start:end])
         return self._decompress(message) if compressed else message
 
     def __iter__(self) -> MessageReader:

@@ -6,10 +6,8 @@ import binascii
 import re
 from base64 import b64decode
 from collections.abc import Iterable
-from functools import lru_cache
+from typing import Final
 from urllib.parse import quote
-
-import msgspec
 
 from esker.node.server.calls import Calls
 from esker.node.server.routes import Route
@@ -25,8 +23,8 @@ from esker.protocol.status import (
 )
 
 CONTENT_TYPE = b"application/grpc"
-_TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
-_TIMEOUT_DIGITS_MAX = 8
+_TIMEOUT_UNITS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_TIMEOUT_DIGITS_MAX: Final = 8
 _TEXT_LENGTH_MAX = 1000
 """Longer error messages are truncated. They must fit into one frame, at up to 12 bytes per
 character.
@@ -58,8 +56,8 @@ def _response_headers(content_type: bytes) -> bytes:
     return b"\x88" + literal(b"content-type", content_type)
 
 
-RESPONSE_HEADERS = _response_headers(CONTENT_TYPE)
-OK_TRAILERS = literal(b"grpc-status", b"0")
+RESPONSE_HEADERS: Final = _response_headers(CONTENT_TYPE)
+OK_TRAILERS: Final = literal(b"grpc-status", b"0")
 
 
 def trailers(status: ErrorStatus | None) -> bytes:
@@ -77,7 +75,6 @@ def trailers(status: ErrorStatus | None) -> bytes:
     return block
 
 
-@lru_cache(maxsize=1024)
 def parse_timeout(timeout: bytes) -> float:
     """Return a `grpc-timeout` value in seconds. Raises RequestFailed if it is malformed.
 
@@ -94,7 +91,7 @@ def _decoded(value: bytes) -> str:
     return value.decode("utf-8", "surrogateescape")
 
 
-class GrpcHead(msgspec.Struct, frozen=True):
+class GrpcHead:
     """The parsed headers of a request.
 
     - `route`: None if the request is rejected, with `rejection` and the HTTP status `status`.
@@ -103,14 +100,21 @@ class GrpcHead(msgspec.Struct, frozen=True):
     - `version`: the etcd API version that the client reports, if any.
     """
 
-    route: Route | None
-    credentials: Credentials = ANONYMOUS
-    gzip: bool = False
-    response_headers: bytes = RESPONSE_HEADERS
-    rejection: ErrorStatus | None = None
-    status: int = 200
-    version: str = ""
-    http: Fields | None = None
+    def __init__(
+        self,
+        route: Route | None,
+        credentials: Credentials = ANONYMOUS,
+        gzip: bool = False,
+        response_headers: bytes = RESPONSE_HEADERS,
+        *,
+        rejection: ErrorStatus | None = None,
+        status: int = 200,
+        version: str = "",
+        http: Fields | None = None,
+    ) -> None:
+        self.route, self.credentials, self.gzip = route, credentials, gzip
+        self.response_headers, self.rejection, self.status = response_headers, rejection, status
+        self.version, self.http = version, http
 
 
 class GrpcRules:

@@ -56,13 +56,10 @@ class GrpcStream(Stream):
     def _request_more(self) -> None:
         self._inbox.request_more(self._connection, self._stream_id)
 
-    def _write(self, messages: list[bytes]) -> None:
+    def _write(self, messages: list[bytes], now: bool) -> None:
         headers, self._headers = self._headers, b""
-        backlog = 0
-        for chunk in _chunks(messages):
-            backlog = self._connection.send(self._stream_id, headers, chunk)
-            headers = b""
-        if backlog > BACKLOG_BYTES and not self.full:
+        backlog = self._connection.send_chunks(self._stream_id, headers, _chunks(messages), now)
+        if backlog and backlog > BACKLOG_BYTES and not self.full:
             self._full_since = self._connection.connections.now
             self.pause()
 
@@ -99,7 +96,7 @@ def _chunks(messages: list[bytes]) -> list[bytes]:
     """
     if len(messages) == 1:
         return messages
-    if max(map(len, messages), default=0) <= _SHORT_BYTES:
+    if all(len(message) <= _SHORT_BYTES for message in messages):
         return [b"".join(messages)]
     chunks: list[bytes] = []
     for short, run in groupby(messages, lambda message: len(message) <= _SHORT_BYTES):

@@ -8,7 +8,7 @@ from typing import Final
 
 from esker.mvcc.steps import SLICE_BYTES
 from esker.node.kv.reader import response_bytes
-from esker.node.server.calls import Calls, UnaryCall
+from esker.node.server.calls import Calls, Reply, UnaryCall
 from esker.node.server.connections import Exchange
 from esker.node.server.http.request import BodyTooLarge, Channel, Request, credentials_of
 from esker.node.server.http.stream import JsonStream
@@ -16,7 +16,6 @@ from esker.node.server.routes import Route
 from esker.node.services.methods import Credentials
 from esker.node.web.origins import OriginPolicy
 from esker.node.web.response import JSON, Response
-from esker.protocol.rpcs import Kind
 from esker.protocol.status import (
     CANCELED,
     OK,
@@ -27,7 +26,7 @@ from esker.protocol.status import (
     status_of,
 )
 
-SLICED_BYTES_MIN = 1 << 20
+SLICED_BYTES_MIN: Final = 1 << 20
 """A larger response is written in slices, as fast as the client reads them."""
 
 _RPC_HEADERS: Final = JSON | {"Grpc-Metadata-Content-Type": "application/grpc"}
@@ -57,7 +56,7 @@ class JsonApi:
             route.method.started += 1
             route.method.count(status.code)
             return _error(status)
-        if route.method.rpc.kind is not Kind.UNARY:
+        if not route.method.is_unary:
             stream = self.open_stream(request, route, body)
             # The status depends on whether the stream fails before its first response.
             await stream.wait_for_message()
@@ -84,7 +83,7 @@ class JsonApi:
         return stream
 
 
-class _JsonCall(Exchange):
+class _JsonCall(Reply, Exchange):
     """A unary RPC. It is counted under `_code` when its channel lets go of it.
 
     The response is encoded in the callback and not in the handler's task, because the scheduler
@@ -96,7 +95,7 @@ class _JsonCall(Exchange):
     def __init__(
         self, calls: Calls, route: Route, channel: Channel, credentials: Credentials
     ) -> None:
-        self.rpc = UnaryCall(channel.account, credentials, self._encode, calls.now())
+        self.rpc = UnaryCall(channel.account, credentials, self, calls.now())
         self.response: asyncio.Future[Response] = calls.loop.create_future()
         self._calls = calls
         self._channel = channel
@@ -104,13 +103,13 @@ class _JsonCall(Exchange):
         self._code = CANCELED
         self._slices: Iterator[bytes] | None = None
 
-    def _encode(self, result: object) -> int:
+    def respond(self, result: object) -> int:
         route, size = self._route, 0
         if isinstance(result, Exception):
             response = self._failed(result)
         else:
             try:
-                self._slices = None if route.slices is None else route.slices(result)
+                self._slices = route.slices(result)
                 if self._slices is not None:
                     size = response_bytes(result)
                 elif (size := len(body := route.encode(result))) > SLICED_BYTES_MIN:

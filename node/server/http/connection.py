@@ -23,6 +23,7 @@ from esker.node.server.connections import (
     Connections,
     Exchange,
 )
+from esker.node.server.http.request import PageRequest
 
 _HEAD_BYTES = 4096
 """The assumed size of a request line and its headers, because aiohttp does not report it."""
@@ -229,10 +230,3 @@ class HttpConnection(ClientConnection):
             asyncio.get_running_loop().call_later(0.01, self._close_after_page, attempts - 1)
         else:
             self.close()
-
-
-class PageRequest(Exchange):
-    """A request that is not an RPC. Shutdown waits for it like for any other."""
-
-    def abandon(self) -> None:
-        """Nothing to release: aiohttp cancels the handler."""

@@ -15,11 +15,10 @@ from multidict import CIMultiDict
 from esker.node.runtime.memory import SMALL_BYTES
 from esker.node.server.connections import LINGER_SECONDS
 from esker.node.server.http import websocket
-from esker.node.server.http.connection import HttpConnection, PageRequest
-from esker.node.server.http.request import BodyTooLarge, Request
+from esker.node.server.http.connection import HttpConnection
+from esker.node.server.http.request import BodyTooLarge, PageRequest, Request
 from esker.node.server.site import Site
 from esker.node.web.response import Response, text
-from esker.protocol.rpcs import Kind
 from esker.protocol.status import REASONS
 
 READ_BUFFER_BYTES = 1 << 16
@@ -114,7 +113,7 @@ async def _handle(site: Site, raw: web.BaseRequest) -> web.StreamResponse:
             # so a pipeline of other requests would never yield to the event loop.
             await asyncio.sleep(0)
             upgrade = request.method == "GET" and raw.headers.get("upgrade", "").lower()
-            if api and route and upgrade == "websocket" and route.method.rpc.kind is not Kind.UNARY:
+            if api and route and upgrade == "websocket" and not route.method.is_unary:
                 if (socket := websocket.accept(raw, api.body_bytes_max)) is not None:
                     await socket.prepare(raw)
                     connection.websocket = True

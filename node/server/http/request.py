@@ -32,6 +32,13 @@ class Channel(Protocol):
     def charge_response(self, size: int, /) -> None: ...
 
 
+class PageRequest(Exchange):
+    """A request that is not an RPC. Shutdown waits for it like for any other."""
+
+    def abandon(self) -> None:
+        """Nothing to release: its handler is canceled."""
+
+
 class Request(NamedTuple):
     """Look up `headers` in lowercase. `read_body(limit)` raises BodyTooLarge."""
 

@@ -89,7 +89,7 @@ class JsonStream(Stream):
 
     # -- called by `Stream`
 
-    def _write(self, messages: list[bytes]) -> None:
+    def _write(self, messages: list[bytes], now: bool) -> None:
         self._sent = True
         self._outbox += messages
         self._charge_outbox(sum(map(len, messages)))
@@ -104,7 +104,7 @@ class JsonStream(Stream):
     def _write_error(self, status: ErrorStatus, message: bytes) -> None:
         if not self._sent:
             self.rejection = status
-        self._write([message])
+        self._write([message], False)
         self._write_end()
 
     def _request_more(self) -> None:

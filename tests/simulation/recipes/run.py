@@ -234,7 +234,8 @@ class RecipeRun:
         for member in self._cluster.living():
             store, recorded = member.parts.replica.store, self._applied[-1][1]
             if store.current_rev > recorded:
-                for _, pair, _ in store.read_events(first_row_key(recorded + 1), 0)[0]:
+                for stored in store.read_events(first_row_key(recorded + 1), 0)[0]:
+                    pair = stored.kv
                     row = Row(pair.value, pair.version, pair.create_revision, pair.mod_revision)
                     event = Event(pair.key, row if pair.version else None, pair.mod_revision)
                     self._events[pair.mod_revision].append(event)

@@ -11,7 +11,7 @@ from esker.protocol.kv import Event
 def events_between(store: Store, start_rev: int, end_rev: int) -> list[Event]:
     """All changes with start_rev <= revision < end_rev, in order."""
     events, _ = store.read_events(first_row_key(start_rev), 0)
-    return [event for event in events if event.kv.mod_revision < end_rev]
+    return [event.decoded() for event in events if event.revision < end_rev]
 
 
 def put(store: Store, *keys: bytes, value: bytes = b"v", lease: int = 0) -> int:

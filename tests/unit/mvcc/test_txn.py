@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from esker.mvcc.errors import Compacted, CorruptionError
 from esker.mvcc.kv import RangeOptions, RangeResult
@@ -103,7 +102,8 @@ def test_keys_only(store, revision):
     a, b, *_ = store.range(*ALL, options).kvs
     assert a == KeyValue(b"a", b"", 2, 2, 1, 7)
     assert b == KeyValue(b"b", b"", 3, 3, 1, 0)
-    by_value = store.range(*ALL, replace(options, sort_target=SortTarget.VALUE))
+    options.sort_target = SortTarget.VALUE
+    by_value = store.range(*ALL, options)
     assert by_value.kvs[-1] == a
     assert [kv.value for kv in by_value.kvs] == [b""] * len(by_value.kvs)
 

@@ -58,7 +58,7 @@ class Rig:
 
 
 def events(responses: list[WatchMessage]) -> list[Event]:
-    return [event for r in responses if r.notice is not None for event in r.notice.events]
+    return [event.decoded() for r in responses if r.notice is not None for event in r.notice.events]
 
 
 def revisions(responses: list[WatchMessage]) -> list[int]:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from esker.node.runtime.sessions import Session, Sink
 from esker.node.server.routes import Route
-from esker.node.services.methods import Credentials, Method, Sink
+from esker.node.services.methods import Credentials, Method
 from esker.protocol.rpcs import Access, Kind, Rpc
 from esker.protocol.status import MalformedMessage
 
 
-class Echo:
+class Echo(Session):
     """A session that echoes each message. The message "raise" raises an error, and the
     message "finish" ends the stream.
     """

@@ -35,6 +35,7 @@ from esker.protocol.errors import MemberNotFound, NotLeader
 from esker.protocol.messages import Member
 from esker.raft.core.kinds import Role
 from esker.raft.core.types import SoftState
+from esker.raft.driver.interface import Driver
 from esker.raft.driver.state_machine import CommittedEntry
 from tests.unit.node.apply_fixture import Machine
 
@@ -48,18 +49,21 @@ TERM = 2
 F = TypeVar("F", bound=Feature)
 
 
-class LoneDriver:
+class LoneDriver(Driver):
     """The driver of a cluster that commits immediately."""
+
+    term, leader, is_leader, commit_index = TERM, MEMBER, True, 0
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._loop = asyncio.get_running_loop()
-        self.term, self.leader, self.is_leader, self.commit_index = TERM, MEMBER, True, 0
+        self.call_soon = self._loop.call_soon
         self.late_ticks = 0
         self.wal_seconds = 0.0
         self.wal = SimpleNamespace(longest_wait=lambda since, until: self.wal_seconds)
         self.failed: list[BaseException] = []
         self.applies = self.confirms = True
+        self._begun = False
         self._reads: list[int] = []
         self._committed: deque[CommittedEntry] = deque()
 
@@ -80,10 +84,14 @@ class LoneDriver:
         """Execute entries until one is finished only in part. With `applies` False they wait."""
         try:
             while self._committed and self.applies:
-                if not self._replica.apply([self._committed[0]]):
+                batch = [self._committed[0]] if self._begun else list(self._committed)
+                done = self._replica.apply(batch)
+                for _ in range(done):
+                    self._committed.popleft()
+                self._begun = done < len(batch)
+                if self._begun:
                     self._loop.call_soon(self.apply)
                     return
-                self._committed.popleft()
         except BaseException as error:
             self.failed.append(error)
             raise
@@ -127,7 +135,7 @@ class LoneMember:
                 histograms=histograms,
                 hit=lambda name: None,
             ),
-            copy_state=lambda backend: None,  # type: ignore[arg-type,return-value]
+            copy_state=lambda: None,
             hit=lambda name: None,
         )
         self.driver: Any = LoneDriver(replica)
@@ -139,6 +147,7 @@ class LoneMember:
         self.parts = compose(
             NodeConfig(bcrypt_cost=4, **settings),
             MemberIdentity(MEMBER, 17, "", []),
+            backend=backend,
             replica=replica,
             scheduler=scheduler,
             watches=Watches(replica, scheduler=scheduler),

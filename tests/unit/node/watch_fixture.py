@@ -8,11 +8,13 @@ from types import SimpleNamespace
 from typing import Any
 
 from esker.mvcc.kv import Notice, WatchMessage
+from esker.mvcc.store import Store
 from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.requests import Identity
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.kv.watches import Watches
 from esker.node.runtime.scheduler import Scheduler
+from esker.node.runtime.sessions import Sink
 from esker.node.services.methods import Credentials
 from esker.node.services.watch import WatchSession
 from esker.protocol.errors import PermissionDenied, UserEmpty
@@ -46,7 +48,7 @@ class FakeAuth:
             raise PermissionDenied
 
 
-class FakeSink:
+class FakeSink(Sink):
     """Keeps the responses, and returns them in the JSON that a client would get."""
 
     def __init__(self) -> None:
@@ -54,7 +56,7 @@ class FakeSink:
         self.messages: list[WatchMessage] = []
         self.slices = 0
 
-    def send(self, messages: Any) -> None:
+    def send(self, messages: Any, now: bool = False) -> None:
         self.messages += messages
 
     def encode_ahead(self, notice: Notice) -> bool:
@@ -76,6 +78,13 @@ class FakeSink:
         return found
 
 
+def replica_of(store: Store) -> Any:
+    """The part of a replica that watches use."""
+    return SimpleNamespace(
+        store=store, installing=False, is_applying=False, store_observers=[], index_observers=[]
+    )
+
+
 class WatchBench:
     """`put` and `delete` write to the store; `run_loop` lets the loop run."""
 
@@ -84,7 +93,7 @@ class WatchBench:
         self.time = self.step_seconds = 0.0
         self.store = restored(MemoryBackend())
         self.put, self.delete = partial(put, self.store), partial(delete, self.store)
-        replica: Any = SimpleNamespace(store=self.store, store_observers=[], installing=False)
+        replica = replica_of(self.store)
         self.auth = FakeAuth()
         replica.applier = SimpleNamespace(auth=self.auth)
         self.watches = Watches(

@@ -6,9 +6,9 @@ from esker.raft.core.config import Config
 from esker.raft.core.kinds import MessageType, Role
 from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
-from esker.raft.core.ready import Ready
+from esker.raft.core.ready import HardState, Ready
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, Position, Snapshot
+from esker.raft.core.types import ConfState, Entry, Position, Snapshot
 from tests.raft_status import status_of
 
 ELECTION_TICKS = 5
@@ -64,7 +64,7 @@ class Core:
             self.node.check_invariants()
         return sent
 
-    def step(self, kind: MessageType, sender: int, term: int, **fields: object) -> list[Message]:
+    def step(self, kind: int, sender: int, term: int, **fields: object) -> list[Message]:
         """Process a message. Returns the messages that the core sends because of it."""
         self.node.step(Message(type=kind, to=self.node.raft.id, sender=sender, term=term, **fields))
         return self.finish()
@@ -90,7 +90,7 @@ class Core:
         return [self.storage.term(index) for index in range(first, last + 1)]
 
 
-def of_type(messages: list[Message], kind: MessageType) -> list[Message]:
+def of_type(messages: list[Message], kind: int) -> list[Message]:
     return [message for message in messages if message.type == kind]
 
 

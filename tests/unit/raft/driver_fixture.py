@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from esker.raft.core.config import Config
 from esker.raft.core.errors import ConfChangeRejected
 from esker.raft.core.message import Message
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import ConfState, HardState, Snapshot, SoftState
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import ConfState, Snapshot, SoftState
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.driver.state_machine import CommittedEntry
@@ -201,7 +201,7 @@ class Node:
 
     def stall_disk(self, seconds: float) -> None:
         """Let the oldest job of the log wait since `seconds` ago."""
-        self.driver.wal._started[0] -= seconds
+        self.driver.wal._pending[0].started -= seconds
 
     def campaign(self) -> None:
         """Begin an election now."""

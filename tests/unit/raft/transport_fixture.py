@@ -22,7 +22,7 @@ from esker.raft.net.handshake import (
 from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
 from esker.raft.net.tcp_transport import TcpTransport
-from esker.raft.net.transport import CallFailed
+from esker.raft.net.transport import CallFailed, MessageReceiver
 from tests.unit.waiting import eventually
 
 CLUSTER = 0xC
@@ -78,7 +78,7 @@ class Source:
         self.closed += 1
 
 
-class Recorder:
+class Recorder(MessageReceiver):
     """A Receiver that records all calls, so that a test can wait for them. `check` runs at each
     step of such a wait.
     """

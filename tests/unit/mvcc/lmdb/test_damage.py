@@ -198,7 +198,7 @@ TAMPERING: dict[str, Callable[..., object]] = {
 
 @pytest.mark.parametrize("reason", TAMPERING)
 def test_missing_and_stale_rows_are_noticed(rig: LmdbRig, reason: str) -> None:
-    generation = rig.backend._rows.generation
+    generation = rig.backend._stored_rows.generation
     with generation.env.begin(write=True) as txn:
         TAMPERING[reason](txn, generation.tables)
     scrub_pass(rig)

@@ -43,7 +43,8 @@ def test_rejections_are_created_and_canceled(rig: Rig, options: WatchOptions, re
     rig.watch(b"x", watch_id=5)
     before = rig.watches.status()
     assert rig.stream.watch(options) == -1
-    assert rig.stream.take() == [WatchMessage(-1, 1, None, True, True, 0, reason)]
+    rejection = WatchMessage(-1, 1, created=True, canceled=True, cancel_reason=reason)
+    assert rig.stream.take() == [rejection]
     assert rig.watches.status() == before
 
 

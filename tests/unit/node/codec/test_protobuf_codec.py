@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 
 from esker.mvcc.kv import Notice, WatchMessage
+from esker.mvcc.pairs import StoredEvent
+from esker.mvcc.record import encode_put
 from esker.mvcc.steps import finish
 from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.long_responses import ITEMS_IN_SLICE
@@ -17,7 +19,7 @@ from esker.node.codec.protobuf_codec import ProtobufCodec
 from esker.protocol import messages as m
 from esker.protocol.codec.dicts import DictConverters
 from esker.protocol.fields import Field
-from esker.protocol.kv import Event, EventType, KeyValue
+from esker.protocol.kv import KeyValue
 from esker.protocol.messages import PutRequest
 
 CODEC = ProtobufCodec(17, 5, lambda: 3)
@@ -67,7 +69,7 @@ FRAMERS = [codec(1, 2, lambda: 3).framer(WatchMessage) for codec in (JsonCodec, 
 
 
 def notice() -> Notice:
-    return Notice(9, (Event(EventType.PUT, KeyValue(b"a", b"1", 9, 9, 1), None),), 1)
+    return Notice(9, [StoredEvent(b"a", 9, encode_put(b"a", b"1", 9, 9, 1, 0))], 1)
 
 
 def test_no_stream_gets_the_message_of_another_format_or_watcher() -> None:

@@ -23,6 +23,7 @@ from esker.node.files.bootstrap import (
     check_snapshot_file,
     open_data,
 )
+from esker.raft.core.ready import HardState
 from esker.raft.core.types import ConfState, Snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.snapshotter import SnapshotFile
@@ -126,7 +127,7 @@ async def unadopted(data: Path) -> Unadopted:
     """
     close(await reopened(data))
     wal, state = Wal.open(OsDisk(), str(data / "member" / "wal"))
-    wal.append(state.hard_state._replace(term=4, commit=900), [], RECEIVED, sync=True)
+    wal.append(HardState(4, state.hard_state.vote, 900), [], RECEIVED, sync=True)
     wal.close()
     snapshotter = opener(OsDisk()).snapshotter(Directories.of(config_of(data)))
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,7 +17,7 @@ from esker.node.kv.watches import Watches
 from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import put
-from tests.unit.node.watch_fixture import WatchBench
+from tests.unit.node.watch_fixture import WatchBench, replica_of
 from tests.unit.waiting import turns, until
 
 
@@ -32,7 +31,7 @@ class Counter:
         self.subscription = watches.subscribe(self)
         self.subscription.stream.watch(WatchOptions(b"a"))
 
-    def flush(self) -> None:
+    def flush(self, is_last: bool) -> None:
         self.flushes += 1
         self.taken += len(self.subscription.stream.take())
 
@@ -45,11 +44,6 @@ def test_a_long_flush_yields_to_the_event_loop() -> None:
     bench.step_seconds = ITERATION_SECONDS / 100
     assert bench.loop.run() == 5
     assert [counter.flushes for counter in counters] == [2] * 450
-
-
-def replica_of(store: Store) -> Any:
-    """The part of a replica that watches use."""
-    return SimpleNamespace(store=store, installing=False, store_observers=[])
 
 
 @contextlib.asynccontextmanager

@@ -73,6 +73,7 @@ def name_in(text: str, name: str) -> str:
 
 
 def test_dashboards_find_their_metrics(member: LoneMember) -> None:
+    member.parts.histograms.wal_fsync.of().observe(0.001)
     names = {name for name, _ in samples(member)}
     assert names >= DASHBOARDS
 
@@ -101,8 +102,10 @@ def test_numbers_and_names_are_spelled_as_in_etcd(member: LoneMember) -> None:
 
 def test_peers(member: LoneMember) -> None:
     transport = member.parts.transport
-    transport.counters[0xA] = PeerCounters(sent_bytes=100, received_bytes=50)
-    transport.counters[0xB] = PeerCounters(1, 60, dropped_messages=3, connections_lost=2)
+    a = transport.counters[0xA] = PeerCounters()
+    b = transport.counters[0xB] = PeerCounters()
+    a.sent_bytes, a.received_bytes = 100, 50
+    b.sent_bytes, b.received_bytes, b.dropped_messages, b.connections_lost = 1, 60, 3, 2
     transport.active_since = {0xA: 5.0}.get
     assert not [name for name, _ in samples(member) if "round_trip" in name]
     member.parts.histograms.observe_round_trip(0xA, 0.0003)
@@ -163,9 +166,9 @@ async def test_durations_of_calls_are_measured_on_request(member: LoneMember) ->
 
 
 def test_durations_that_share_etcds_label_are_one_series(member: LoneMember) -> None:
-    member.parts.replica.apply_seconds.observe((LeaseRevokeRequest, False), 0.0001)
-    member.parts.replica.apply_seconds.observe((LeaseExpireRequest, False), 0.25)
-    member.parts.replica.apply_seconds.observe((LeaseExpireRequest, False), 60)
+    member.parts.replica.apply_seconds.of(LeaseRevokeRequest).observe(0.0001)
+    member.parts.replica.apply_seconds.of(LeaseExpireRequest).observe(0.25)
+    member.parts.replica.apply_seconds.of(LeaseExpireRequest).observe(60)
     shown, name = samples(member), "etcd_server_apply_duration_seconds"
     labels = ("op", "LeaseRevoke"), ("success", "true"), ("version", "v3")
     bounds = ("0.0001", "0.2048", "0.4096", "52.4288", "+Inf")

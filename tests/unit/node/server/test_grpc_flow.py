@@ -82,11 +82,12 @@ async def test_a_stream_that_nobody_reads_holds_up_no_other(member: LoneMember) 
     ids=["smaller than a frame", "one large and many tiny"],
 )
 async def test_unread_streams_share_their_large_events(
-    member: LoneMember, sizes: list[int]
+    member: LoneMember, sizes: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A busy member gives a stream several events together. A copy of the large events for each of
     the 50 streams would take 25 MB, and a separate piece for each tiny event 6 MB.
     """
+    monkeypatch.setattr("esker.node.replication.replica.ITERATION_SECONDS", 3600.0)
     wire = Wire(member, CLOSED_WINDOWS)
     wire.send(*(begin(each, WATCH_PATH) + data(each, WATCH_ALL) for each in range(1, 101, 2)))
     await wire.read()

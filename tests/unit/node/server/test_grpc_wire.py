@@ -10,7 +10,7 @@ import pytest
 
 from esker.protocol import messages as m
 from esker.protocol.http2.frames import PREFACE, Kind, frame
-from esker.protocol.http2.headers import HeaderParser, MalformedRequest
+from esker.protocol.http2.headers import HeaderDecoder, HeaderParser, MalformedRequest
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.grpc_wire import (
     ACK,
@@ -352,8 +352,8 @@ async def test_long_values_are_neither_echoed_nor_kept_as_labels(wire: Wire) -> 
 
 
 def parse(parser: HeaderParser, encoded: bytes) -> tuple[object, bytes]:
-    decoder = hpack.Decoder()
-    decoder.header_table_size = 0
+    decoder = HeaderDecoder()
+    decoder.decode(b"\x20")  # No header table.
     parsed, timeout = parser.parse(decoder, encoded)
     return parsed.head, timeout
 

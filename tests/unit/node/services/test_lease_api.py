@@ -13,6 +13,7 @@ import pytest
 from esker.node.apply.requests import CLUSTER, Identity
 from esker.node.lease.renewal import TimeToLiveReply
 from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.sessions import Sink
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.methods import Credentials
 from esker.node.services.request_tasks import RequestTasks
@@ -51,7 +52,7 @@ def forward(member: LoneMember, **behavior: Any) -> AsyncMock:
     return leases.renew
 
 
-class FakeSink:
+class FakeSink(Sink):
     def __init__(self) -> None:
         self.full = False
         self.responses: list[tuple[int, int]] = []

@@ -223,7 +223,7 @@ TINY = Limits(slice_rows=5, fragment_bytes=300)
 class SlowSink(FakeSink):
     """A sink that is full after each write."""
 
-    def send(self, messages: Any) -> None:
+    def send(self, messages: Any, now: bool = False) -> None:
         super().send(messages)
         self.full = True
 

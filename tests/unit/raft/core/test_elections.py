@@ -23,7 +23,7 @@ FLOOR = Position(term=3, last_term=2, last_index=2)
     ],
 )
 def test_it_votes_only_above_the_floor(
-    kind: MessageType, term: int, log_term: int, index: int, is_granted: bool
+    kind: int, term: int, log_term: int, index: int, is_granted: bool
 ) -> None:
     (response,) = Core(floor=FLOOR).step(kind, 2, term, log_term=log_term, index=index)
     assert response.reject != is_granted

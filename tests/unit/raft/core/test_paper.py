@@ -8,7 +8,8 @@ from __future__ import annotations
 import pytest
 
 from esker.raft.core.kinds import MessageType, Role
-from esker.raft.core.types import Entry, HardState
+from esker.raft.core.ready import HardState
+from esker.raft.core.types import Entry
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import ELECTION_TICKS, Core
 

@@ -22,8 +22,9 @@ from esker.raft.core.errors import (
 from esker.raft.core.kinds import MessageType, Role
 from esker.raft.core.message import Message
 from esker.raft.core.raw_node import RawNode
+from esker.raft.core.ready import HardState, ReadState
 from esker.raft.core.storage import MemoryStorage
-from esker.raft.core.types import ConfState, Entry, HardState, ReadState, Snapshot
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from tests.raft_status import status_of
 from tests.unit.raft.core_fixture import Core, append
 

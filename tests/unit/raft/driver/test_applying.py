@@ -55,7 +55,7 @@ class Bench:
 
     def commit(self, *entries: Entry) -> None:
         self.applying.commit_to(entries[-1].index)
-        self.applying.add(entries)
+        self.applying.add(list(entries))
         self.applying.check_invariants()
 
     def run(self) -> list[list[int]]:

@@ -15,8 +15,8 @@ from esker.raft.core.config import Config
 from esker.raft.core.errors import ProposalDropped
 from esker.raft.core.kinds import EntryType, MessageType
 from esker.raft.core.message import Message
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import ConfState, Entry, HardState, Snapshot
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.driver import RaftDriver
 from esker.raft.driver.ticker import Ticker
@@ -37,7 +37,7 @@ from tests.unit.waiting import turns
 
 def types(transport: MemoryTransport) -> list[MessageType]:
     """The types of the messages sent since the last call."""
-    sent = [MessageType(message.type) for message in transport.sent]
+    sent = [message.type for message in transport.sent]
     transport.sent.clear()
     return sent
 
@@ -399,7 +399,7 @@ async def test_checkpoints_mark_and_truncate(start_node: StartNode) -> None:
     node.checkpoint(12)
     job, sync = node.wal.jobs[-1]
     assert sync
-    assert job == WalJob(HardState(1, 0, 25), (), Snapshot(12, 1, ConfState((1, 2, 3))))
+    assert job == WalJob(HardState(1, 0, 25), [], Snapshot(12, 1, ConfState((1, 2, 3))))
     assert node.log_start == 9
     assert node.wal.released == []
     node.wal.write()
@@ -415,11 +415,12 @@ async def test_checkpoints_mark_and_truncate(start_node: StartNode) -> None:
 async def test_a_long_pause_costs_one_extra_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     """A burst of ticks would start an election before the leader's messages are read."""
     loop, counts = asyncio.get_running_loop(), list[int]()
-    ticker = Ticker(NEVER, counts.append)
-    ticker.start()
-    later = loop.time() + 100 * NEVER
+    now = loop.time()
     with monkeypatch.context() as patch:
-        patch.setattr(loop, "time", lambda: later)
+        patch.setattr(loop, "time", lambda: now)
+        ticker = Ticker(NEVER, counts.append)
+        ticker.start()
+        now += 100 * NEVER
         await turns()
     ticker.stop()
     assert counts == [2]

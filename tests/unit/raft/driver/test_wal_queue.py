@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import HardState, Snapshot
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import Snapshot
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.wal_queue import WalQueue
 from tests.unit.raft.driver_fixture import RecordingWal

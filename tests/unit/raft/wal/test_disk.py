@@ -69,7 +69,8 @@ def test_errors_name_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, c
     disk = OsDisk()
     file = disk.open(f"{tmp_path}/a", create=True)
     monkeypatch.setattr(os, call, fail)
-    monkeypatch.setattr(os, "fdatasync", fail)
+    monkeypatch.setattr("esker.raft.wal.disk._pwrite", fail)
+    monkeypatch.setattr("esker.raft.wal.disk._fdatasync", fail)
     with pytest.raises(OSError, match=re.escape(f"Input/output error: '{tmp_path}/a'")):
         uses[call](file)
     if call == "fsync":

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 import pytest
 
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import Entry, HardState, Snapshot
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import Entry, Snapshot
 from esker.raft.wal.thread import WalThread
 from esker.raft.wal.wal import Wal, WalFailed
 from tests.faulty_disk import FaultyDisk
@@ -116,7 +116,7 @@ async def test_release_follows_its_marker(disk: FaultyDisk) -> None:
         written = asyncio.Event()
         thread.submit(WalJob(HardState(1, 1, index), [entry]), written.set, sync=True)
         await written.wait()
-    thread.submit(WalJob(None, (), Snapshot(7, 1)), sync=True)
+    thread.submit(WalJob(None, [], Snapshot(7, 1)), lambda: None, sync=True)
     thread.release(8)
     await thread.stop()
     firsts = [int(name[17:33], 16) for name in disk.list(PATH) if name.endswith(".wal")]
@@ -150,10 +150,10 @@ async def test_a_group_is_synced_if_any_of_its_jobs_asks(
 ) -> None:
     wal = slow_wal(disk)
     thread = thread_of(wal)
-    thread.submit(job(1), sync=True)
+    thread.submit(job(1), lambda: None, sync=True)
     await until(wal.busy.is_set)
     for index, sync in enumerate(syncs, 2):
-        thread.submit(job(index), sync=sync)
+        thread.submit(job(index), lambda: None, sync=sync)
     wal.go.set()
     await thread.stop()
     disk.crash()

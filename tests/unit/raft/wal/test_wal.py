@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from esker.raft.core.ready import WalJob
-from esker.raft.core.types import Entry, HardState, Snapshot
+from esker.raft.core.ready import HardState, WalJob
+from esker.raft.core.types import Entry, Snapshot
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.replay import CorruptWal, NewerWal, WalState
 from esker.raft.wal.wal import Wal, WalFailed, WalLocked
@@ -279,10 +279,10 @@ def test_segments_and_the_reserve_grow_with_the_database(disk: FaultyDisk) -> No
     wal = Wal.create(disk, PATH, b"", **limits)
     assert sizes(disk, wal) == [1, 1]
     written = entries(1, 2, size=600_000)
-    wal.database_bytes = lambda: 1_500_000
+    wal.database_bytes = 1_500_000
     wal.append(HardState(1, 1, 0), written[:1], None, sync=True)
     assert sizes(disk, wal) == [1, 2, 2]
-    wal.database_bytes = lambda: 1 << 40
+    wal.database_bytes = 1 << 40
     written[1:] = entries(2, 2, size=1_500_000)
     wal.append(HardState(1, 1, 0), written[1:], None, sync=True)
     assert sizes(disk, wal) == [1, 2, 4, 8]
@@ -296,7 +296,7 @@ def test_segments_and_the_reserve_grow_with_the_database(disk: FaultyDisk) -> No
 
 def test_a_reserve_without_room_to_grow_keeps_its_size(disk: FaultyDisk) -> None:
     wal = Wal.create(disk, PATH, b"")
-    disk.free, wal.database_bytes = 5000, lambda: 1 << 40
+    disk.free, wal.database_bytes = 5000, 1 << 40
     assert (sizes(disk, wal), disk.free) == ([1, 1], 5000)
     wal.append(HardState(1, 1, 0), entries(1, 1), None, sync=True)
     wal.close()
