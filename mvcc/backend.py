@@ -146,8 +146,10 @@ class Backend:
         """
 
     @abstractmethod
-    def free_old_generation(self) -> None:
-        """Cancel the readers that keep a replaced database on the disk."""
+    def make_room(self) -> bool:
+        """Cancel the readers that keep a replaced database on the disk. Return False instead if a
+        new one is being built.
+        """
 
     @abstractmethod
     def close(self) -> None: ...

@@ -285,8 +285,10 @@ class LmdbBackend(Overlay):
         if len(self._readers):
             self._readers.limit(self._stored_rows.generation.number, self._size, self.room)
 
-    def free_old_generation(self) -> None:
-        self._readers.cancel_replaced(self._stored_rows.generation.number)
+    def make_room(self) -> bool:
+        if not self._rebuilds:
+            self._readers.cancel_replaced(self._stored_rows.generation.number)
+        return not self._rebuilds
 
     # New generations
 
@@ -307,7 +309,7 @@ class LmdbBackend(Overlay):
         elif self._failure is not None or self._ended:
             reason = "no longer accepting writes"
         else:
-            self.free_old_generation()
+            self.make_room()
             self._rebuilds.append(rebuild)
             self._writer.submit(rebuild)
             return

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import zlib
 from collections import deque
+from collections.abc import Callable
 from contextlib import closing
 
 import lmdb
@@ -35,7 +36,10 @@ build. They can differ between members with equal data, so the whole-database ha
 class MaintenanceOperations:
     """Defragments, hashes and copies the database without blocking the event loop."""
 
-    def __init__(self, backend: LmdbBackend, replica: Replica) -> None:
+    def __init__(
+        self, backend: LmdbBackend, replica: Replica, awaits_snapshot: Callable[[], bool]
+    ) -> None:
+        self._awaits_snapshot = awaits_snapshot
         self._backend = backend
         self._replica = replica
         self._loop = asyncio.get_running_loop()
@@ -62,6 +66,8 @@ class MaintenanceOperations:
         async with self._defragmenting:
             if not compactor.idle:
                 await wait_for_callback(compactor.barrier)
+            if self._awaits_snapshot():  # The copy would be a third database on the disk.
+                raise errors.CopyFailed("the member is receiving a snapshot")
             before = backend.size().size
             try:
                 await wait_for_result(backend.defragment)

@@ -123,7 +123,7 @@ def compose(
         config, own, driver, replica, access=access, admission=admission, first_token=first_token
     )
     applier.lessor.grant_observers.append(lambda lease: histograms.lease_ttl.observe(lease.TTL))
-    database = MaintenanceOperations(backend, replica)
+    database = MaintenanceOperations(backend, replica, driver.awaits_snapshot)
     reports = _space_reports(config, backend, replica, quota, by_space)
     changes = MemberChanges(
         config, consensus, members, access, driver=driver, transport=transport, peer_rpc=peer_rpc

@@ -31,6 +31,7 @@ from esker.raft.core.kinds import Role
 from esker.raft.core.types import NONE, ConfState, Snapshot, SoftState
 from esker.raft.driver.state_machine import CommittedEntry, StateMachine
 from esker.raft.net.transport import SnapshotSource
+from esker.raft.wal.snapshotter import NoRoom
 
 log = logging.getLogger("esker.replica")
 
@@ -235,7 +236,8 @@ class Replica(StateMachine):
         return await self._loop.run_in_executor(None, self._copy_state)
 
     def expect_snapshot(self) -> None:
-        self.backend.free_old_generation()
+        if not self.backend.make_room():
+            raise NoRoom("the database is being defragmented")
 
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:
         """Replace the state with a received database. Raft applies no entries in the meantime."""

@@ -84,6 +84,7 @@ class RaftDriver(Driver):
         storage = _storage_of(state, applied, conf_state)
         commit = max(state.hard_state.commit, applied)
         self._machine, self._snapshots, self._transport = state_machine, snapshots, transport
+        self.awaits_snapshot = snapshots.is_occupied
         self.late_ticks = 0
         self.tick_observers: list[Callable[[], None]] = []
         self._runner = runner = Runner(self._process, on_fatal)

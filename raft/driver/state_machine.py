@@ -102,7 +102,7 @@ class StateMachine:
 
     @abstractmethod
     def expect_snapshot(self) -> None:
-        """A snapshot is about to be received. Free any disk space that readers hold."""
+        """A snapshot is about to be received. Free the disk space for it, or raise NoRoom."""
 
     @abstractmethod
     async def install_snapshot(self, snapshot: Snapshot, path: str) -> None:

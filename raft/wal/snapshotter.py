@@ -108,6 +108,10 @@ class Snapshotter:
         self._is_receiving = True
         return writer
 
+    def is_occupied(self) -> bool:
+        """Whether a snapshot is being received, or waits to be installed."""
+        return self._is_receiving or bool(self.files())
+
     def path(self, snapshot: Snapshot) -> str:
         """The path of a file holding `snapshot`, which this process must have received."""
         files = self.files_of(snapshot.index)

@@ -242,8 +242,10 @@ class SimBackend(MemoryBackend):
     def _limit_readers(self) -> None:
         self._readers.limit(self._generation, self.size(), lambda: 1 << 40)
 
-    def free_old_generation(self) -> None:
-        self._readers.cancel_replaced(self._generation)
+    def make_room(self) -> bool:
+        if not self._rebuilding:
+            self._readers.cancel_replaced(self._generation)
+        return not self._rebuilding
 
     def file_sizes(self) -> list[int]:
         """The sizes of all generations on the disk, including one that is being built."""
@@ -263,7 +265,7 @@ class SimBackend(MemoryBackend):
             error = BackendFailed("memory", f"{self._rebuilding} is in progress")
             self._loop.call_soon(done, error)
             return
-        self.free_old_generation()
+        self.make_room()
         self._rebuilding = "defrag"
 
         def finished() -> None:
@@ -278,7 +280,7 @@ class SimBackend(MemoryBackend):
         if self._rebuilding:
             self._loop.call_later(self._seconds(), self.install, path, done)
             return
-        self.free_old_generation()
+        self.make_room()
         self._rebuilding = "install"
 
         def finished() -> None:

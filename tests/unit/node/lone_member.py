@@ -58,6 +58,7 @@ class LoneDriver(Driver):
         self._replica = replica
         self._loop = asyncio.get_running_loop()
         self.call_soon = self._loop.call_soon
+        self.awaits_snapshot = bool
         self.late_ticks = 0
         self.wal_seconds = 0.0
         self.wal = SimpleNamespace(longest_wait=lambda since, until: self.wal_seconds)

@@ -15,6 +15,8 @@ from esker.raft.driver.driver import RaftDriver
 from esker.raft.driver.state_machine import CommittedEntry
 from esker.raft.net.transport import CallFailed, MessageReceiver
 from esker.raft.wal.replay import WalState
+from esker.raft.wal.snapshotter import Snapshotter
+from tests.faulty_disk import FaultyDisk
 from tests.raft_status import Status, status_of
 from tests.unit.waiting import turns
 
@@ -175,7 +177,7 @@ class Node:
             conf_state=conf_state,
             wal=self.wal,
             transport=self.transport,
-            snapshots=None,
+            snapshots=Snapshotter(FaultyDisk(), "/snap"),
             state_machine=self.machine,
             on_fatal=self.errors.append,
             serve=reject_call,

@@ -36,7 +36,8 @@ class Bench:
             self.backend, batch_rows=100, pause_seconds=0.01, histograms=Histograms(), hit=self._hit
         )
         self.replica: Any = SimpleNamespace(installing=False, store=None, compactor=self.compactor)
-        self.work = MaintenanceOperations(self.backend, self.replica)
+        self.receives = False
+        self.work = MaintenanceOperations(self.backend, self.replica, lambda: self.receives)
 
     def _hit(self, name: str) -> None:
         if name == "snapshot.before_copy":
@@ -74,6 +75,18 @@ async def test_defragmentation_frees_the_rows_of_a_running_compaction(bench: Ben
     bench.backend.end_entries(1001, 1)
     await bench.work.defragment()
     assert bench.work.size().size < before / 5
+
+
+async def test_a_defragmentation_and_a_snapshot_exclude_each_other(bench: Bench) -> None:
+    bench.receives = True
+    with pytest.raises(CopyFailed):
+        await bench.work.defragment()
+    bench.receives = False
+    running = asyncio.create_task(bench.work.defragment())
+    await asyncio.sleep(0)
+    assert not bench.backend.make_room()
+    await running
+    assert bench.backend.make_room()
 
 
 async def test_hash_skips_rows_that_an_older_build_does_not_write(bench: Bench) -> None:
