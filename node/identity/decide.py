@@ -150,7 +150,13 @@ def _has_leader(state: State) -> bool:
 def _has_listened(flags: Flags, own: State, heard: Heard) -> bool:
     """Even on loopback, a lone voter with peers in its flags must give them time to respond."""
     listens = flags.listens or (own.is_lone_voter and bool(flags.peers))
-    return not listens or heard.seconds >= LISTEN_SECONDS
+    return not listens or _has_not_grown(flags, own) or heard.seconds >= LISTEN_SECONDS
+
+
+def _has_not_grown(flags: Flags, own: State) -> bool:
+    """Whether these files are, or are restored from, those of a cluster that still has no peers."""
+    origins = [own.origin] if own.origin else own.past.origins
+    return flags.ran_alone in origins and own.is_lone_voter and not flags.peers
 
 
 # -- How a running cluster relates to this member

@@ -25,6 +25,7 @@ class Flags(NamedTuple):
     - `is_listed`: a cluster spec lists it.
     - `may_grow`: a lone member's files may take a new name and address, to get peers.
     - `had_files`: this process has seen a member's files in its data directory.
+    - `ran_alone`: the origin in this machine's `AloneNote`, or 0.
     """
 
     name: str
@@ -39,6 +40,7 @@ class Flags(NamedTuple):
     is_listed: bool = False
     may_grow: bool = False
     had_files: bool = False
+    ran_alone: int = 0
 
     @classmethod
     def of(cls, config: NodeConfig, spec: Mapping[str, Sequence[str]] | None = None) -> Flags:

@@ -17,11 +17,13 @@ from typing import Protocol
 
 import msgspec
 
+from esker.node.apply.members import Members
 from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity import birth
 from esker.node.identity.advice import Advice, advise, finding_of, name_of
+from esker.node.identity.alone import AloneNote
 from esker.node.identity.decide import Action, Decision, Row, decide
 from esker.node.identity.description import Order, State
 from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
@@ -88,6 +90,7 @@ class Start:
         source: SpecSource,
         memory: Memory,
         *,
+        alone: AloneNote,
         report: ReportWait,
         draw: Callable[[], int],
         clock_revision: Callable[[], int],
@@ -96,7 +99,7 @@ class Start:
         self._directory, self._config = directory, directory.config
         self._ports, self._source = ports, source
         self._report, self._draw, self._salvage = report, draw, salvage
-        self._clock_revision = clock_revision
+        self._clock_revision, self._alone = clock_revision, alone
         self._now = asyncio.get_running_loop().time
         self._switch = birth.Switch(directory)
         self._offered: tuple[int, int] | None = None
@@ -168,7 +171,9 @@ class Start:
         if is_new and (errors := list(bootstrap_errors(config))):
             raise BootstrapError(f"{config.data_dir} has no data, and {'; '.join(errors)}")
         flags = Flags.of(config, spec.members if spec else None)
-        flags = flags._replace(force=directory.is_forced, had_files=directory.had_files)
+        flags = flags._replace(
+            force=directory.is_forced, had_files=directory.had_files, ran_alone=self._alone.read()
+        )
         self.flags = await self.survey.ask(flags, files.state)
 
     def _offer(self, files: Files, decision: Decision) -> None:
@@ -260,6 +265,11 @@ class Start:
         return Refused(advice.for_log + salvaged, decision.row)
 
     # -- while it runs, and afterwards
+
+    def note_members(self, members: Members) -> None:
+        """Call at the start, and with each change, before a new member can learn of it."""
+        is_alone = self.flags.listens and len(members.list()) == 1
+        self._alone.write(members.origin if is_alone else 0)
 
     def running_flags(self) -> Flags:
         """Like `flags`, but with the peers that the cluster spec has by now."""

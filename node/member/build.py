@@ -126,6 +126,7 @@ class Builder:
             self._ports,
             source,
             memory,
+            alone=seams.alone(frozenset(config.own_peer_urls)),
             report=waiting.report,
             draw=self._draw,
             clock_revision=seams.clock_revision,
@@ -139,6 +140,8 @@ class Builder:
         config, seams, shutdown, start = self._config, self._seams, self._shutdown, self.start
         opened, replica = loaded
         identity, members = opened.identity, replica.applier.members
+        start.note_members(members)
+        members.observe(partial(start.note_members, members))
         step_down = StepDown(config, shutdown)
         is_serving = asyncio.Event()
 

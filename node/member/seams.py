@@ -16,6 +16,8 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import Opened, check_snapshot_file
 from esker.node.files.restore import revision_by_clock
+from esker.node.identity.alone import AloneNote
+from esker.node.identity.description import Urls
 from esker.node.identity.directory import ReadExcerpt
 from esker.node.identity.spec import ReadSpec, read_spec
 from esker.node.identity.survey import PeerPorts
@@ -69,6 +71,7 @@ class Seams(NamedTuple):
     discovery: Callable[[Sockets], PeerPorts] = Discovery
     copy_state: Callable[[LmdbBackend], SnapshotSource] = StateCopy
     faults: Callable[[str, Snapshot], list[str]] = check_snapshot_file
+    alone: Callable[[Urls], AloneNote] = AloneNote
     read_spec: ReadSpec = read_spec
     adoption: Callable[[NodeConfig, Disk, Hit], EtcdFiles] = Adoption
     salvage_advice: Callable[[NodeConfig], str] = salvage_advice

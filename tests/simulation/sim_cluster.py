@@ -17,6 +17,7 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
+from esker.node.identity.description import Urls
 from esker.node.identity.start import Memory, Restart
 from esker.node.member.client_port import ClientPort, new_client_port
 from esker.node.member.lifecycle import run_member
@@ -131,6 +132,11 @@ class _NoPort:
         pass
 
 
+class _AloneNote:
+    def __init__(self, notes: dict[Urls, int], urls: Urls) -> None:
+        self.read, self.write = partial(notes.get, urls, 0), partial(notes.__setitem__, urls)
+
+
 class SimMember:
     """One member across restarts. Only its disk and its database file survive a crash.
 
@@ -168,6 +174,7 @@ class SimMember:
         self.kill_with_power = True
         self.slowness = self.commit_slowness = 1.0
         self.lives = 0
+        self.alone_notes = cluster.alone_notes.setdefault(name, {})
         self.touched = 0
         """Raise it after changing the files of a member that is waiting."""
 
@@ -283,6 +290,7 @@ class SimMember:
         self.disk.off = False
         random = self.cluster.random
         if power:
+            self.alone_notes.clear()
             self.disk.crash(random)
             self.database_file.power_cut(random.randrange(len(self.database_file.unsynced) + 1))
         else:
@@ -392,6 +400,7 @@ class SimMember:
             port=partial(_Port, self),
             waiting_port=_NoPort.open,
             guard_files=lambda config, opened, fail: asyncio.sleep(0),
+            alone=partial(_AloneNote, self.alone_notes),
             fingerprint=lambda config: self.touched,
             read_spec=lambda config: (cluster.spec_for(self.name), {}),
             adoption=lambda config, disk, hit: SimAdoption(self),
@@ -443,6 +452,7 @@ class SimCluster:
         self.commit_seconds: Callable[[], float] = lambda: 0.005
         self.clock_revision: Callable[[], int] = lambda: 10**12 + int(50_000 * loop.time())
         self.watch_limits: Limits = random.choice((Limits(), _SMALL_LIMITS, _SMALL_LIMITS))
+        self.alone_notes: dict[str, dict[Urls, int]] = {}
         self.members: dict[str, SimMember] = {}
         self.specs: dict[str, object] = {}
         """The cluster spec by host. The key "" is for those without one of their own."""

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from esker.node.apply.members import first_members, new_cluster_id
-from esker.node.identity.decide import Row
+from esker.node.identity.decide import LISTEN_SECONDS, Row
 from esker.protocol.messages import Member
 from tests.docs.pages import ROOT
 from tests.simulation.scenario import is_sealed, until
@@ -441,6 +441,29 @@ async def test_a_copy_from_before_the_growth_waits_for_a_quorum(site: Site) -> N
     site["m1"].volume = alone
     site.start("m1")
     await site.stay("m1", Row.SEAT_USED)
+
+
+@pytest.mark.parametrize("files", ["copied", "restored"])
+@pytest.mark.parametrize("since", ["nothing", "reboot", "growth"])
+@scenario
+async def test_a_lone_member_listens_unless_its_machine_knows_better(
+    site: Site, since: str, files: str
+) -> None:
+    await site.found("m1")
+    snapshot = await site.snapshot()
+    member, alone = site["m1"], site["m1"].copy_volume()
+    if since == "growth":
+        await site.grow("m1", "m2")
+        await site.kill("m2")
+    member.crash(power=since == "reboot")
+    await until(lambda: member.down)
+    member.volume = alone
+    if files == "restored":
+        await site.restore(snapshot, "m1")
+    else:
+        site.start("m1")
+    await asyncio.sleep(LISTEN_SECONDS / 2)
+    assert (site.rows["m1"] is Row.LISTENING) == (since != "nothing")
 
 
 @pytest.mark.parametrize("fault", ["wiped", "rotten"])
