@@ -32,6 +32,8 @@ unpack_head: Final[Callable[[bytes], tuple[int, int, int, int, int, int, int]]] 
 """Return the fields of a put's header unchecked, for loops that cannot afford `decode_head`."""
 
 _GAP_AT: Final = 29
+_COPIED_TWICE_BYTES: Final = 128
+"""Copying a value of this size once more is quicker than a join."""
 
 
 def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
@@ -61,7 +63,11 @@ def encode_put(  # noqa: PLR0917 - keyword arguments would slow down every put
     append_number(out, 0x20, version)
     append_number(out, 0x2A, len(value))
     out[_GAP_AT] = len(out) - start - len(key)
-    return b"".join([out.getvalue(), value, tail])
+    if len(value) > _COPIED_TWICE_BYTES:
+        return b"".join([out.getvalue(), value, tail])
+    out.write(value)
+    out.write(tail)
+    return out.getvalue()
 
 
 def encode_tombstone(key: bytes) -> bytes:

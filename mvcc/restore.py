@@ -7,7 +7,7 @@ The keys are sorted once, at the end.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice
 from typing import Final
 
@@ -16,6 +16,7 @@ from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.overlay import Row
 from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone, main_of, sub_of
+from esker.mvcc.sorted_entries import BY_KEY, add_all
 from esker.mvcc.tree_index import TreeIndex
 
 FINISH_KEYS: Final = 5000
@@ -65,36 +66,34 @@ class IndexRestore:
     def finish(self) -> Iterator[None]:
         """Sort the keys, in steps."""
         index = self.index
-        live: list[list[bytes]] = []
-        gone: list[list[bytes]] = []
+        live: list[list[KeyIndex]] = []
+        gone: list[list[KeyIndex]] = []
         entries = iter(index.entries.values())
         while part := list(islice(entries, FINISH_KEYS)):
-            live.append(sorted([entry.key for entry in part if entry.created]))
-            gone.append(sorted([entry.key for entry in part if not entry.created]))
+            live.append(sorted([entry for entry in part if entry.created], key=BY_KEY))
+            gone.append(sorted([entry for entry in part if not entry.created], key=BY_KEY))
             yield
-        index.live.update((yield from merge_runs(live, FINISH_KEYS)))
-        index.gone.update((yield from merge_runs(gone, FINISH_KEYS)))
+        for target, runs in ((index.live, live), (index.gone, gone)):
+            for bucket in merge_runs(runs, FINISH_KEYS):
+                add_all(target, bucket)
+                yield
 
 
-def merge_runs(runs: list[list[bytes]], step_keys: int) -> Generator[None, None, list[bytes]]:
-    """Merge sorted lists of up to `step_keys` keys each, in steps of about that many. Return the
-    result; the lists are consumed.
+def merge_runs(runs: list[list[KeyIndex]], step_keys: int) -> Iterator[list[KeyIndex]]:
+    """Merge sorted lists of up to `step_keys` entries each, and yield about that many at a time.
+    The lists are consumed.
 
     This is a sample sort: each step takes the keys below the next splitter from every run, and
     sorts them in one call. `heapq.merge` would run Python code for every key.
     """
     stride = max(1, step_keys // _SAMPLES_PER_RUN)
-    samples = sorted(key for run in runs for key in run[stride - 1 :: stride])
-    merged: list[bytes] = []
+    samples = sorted([entry.key for run in runs for entry in run[stride - 1 :: stride]])
     for splitter in samples[step_keys // stride :: step_keys // stride]:
-        bucket: list[bytes] = []
+        bucket: list[KeyIndex] = []
         for run in runs:
-            if run and run[0] < splitter:
-                count = bisect_left(run, splitter)
+            if run and run[0].key < splitter:
+                count = bisect_left(run, splitter, key=BY_KEY)
                 bucket += run[:count]
                 del run[:count]
-        bucket.sort()
-        merged += bucket
-        yield
-    merged += sorted(chain.from_iterable(runs))
-    return merged
+        yield sorted(bucket, key=BY_KEY)
+    yield sorted(chain.from_iterable(runs), key=BY_KEY)

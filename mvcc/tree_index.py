@@ -18,10 +18,11 @@ from itertools import islice
 from operator import itemgetter
 from typing import Final
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedKeyList
 
 from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.revision import is_tombstone
+from esker.mvcc.sorted_entries import BY_KEY, add_all, remove_all
 from esker.mvcc.tombstones import Tombstones
 
 _INT64: Final = struct.Struct(">q")
@@ -125,7 +126,7 @@ class TreeIndex:
 
     - `entries`: key -> KeyIndex, including deleted keys until they are compacted. A put that
       resizes this dict takes 9 ms at 175,000 keys and 35 ms at 700,000.
-    - `live`, `gone`: the same keys, sorted, split by whether their latest revision is a tombstone.
+    - `live`, `gone`: the same entries in key order, split by whether their key exists.
     - `modified`: main of the latest change. A read at or above it sees the current state.
     """
 
@@ -133,8 +134,8 @@ class TreeIndex:
 
     def __init__(self) -> None:
         self.entries: dict[bytes, KeyIndex] = {}
-        self.live: SortedList = SortedList()
-        self.gone: SortedList = SortedList()
+        self.live: SortedKeyList = SortedKeyList(key=BY_KEY)
+        self.gone: SortedKeyList = SortedKeyList(key=BY_KEY)
         self.journal = Journal()
         self.tombstones = Tombstones()
         self.modified = 0
@@ -145,26 +146,27 @@ class TreeIndex:
         entry = self.entries.get(key)
         if entry is None:
             entry = self.entries[key] = KeyIndex(key, main, sub, main, 1)
-            self.live.add(key)
+            self.live.add(entry)
             self.tombstones.key_created(key)
             return entry
         if entry.created:
             self.journal.note(main, entry)
         else:
-            self.gone.remove(key)
-            self.live.add(key)
+            self.gone.remove(entry)
+            self.live.add(entry)
             self.tombstones.key_created(key)
         entry.put(main, sub)
         return entry
 
-    def tombstone(self, entry: KeyIndex, main: int, sub: int) -> None:
-        """Record the deletion of a live key."""
+    def tombstone(self, entries: list[KeyIndex], main: int, first_sub: int) -> None:
+        """Record the deletion of live keys, which must ascend."""
         self.modified = main
-        entry.tombstone(main, sub)
-        self.journal.note(main, entry)
-        self.live.remove(entry.key)
-        self.gone.add(entry.key)
-        self.tombstones.key_deleted(entry.key)
+        for sub, entry in enumerate(entries):
+            entry.tombstone(main, first_sub + sub)
+            self.journal.note(main, entry)
+            self.tombstones.key_deleted(entry.key)
+        remove_all(self.live, entries)
+        add_all(self.gone, entries)
 
     def get(self, key: bytes) -> KeyIndex | None:
         """Return a live key's entry, or None."""
@@ -192,8 +194,8 @@ class TreeIndex:
         if span.single:
             entry = self.get(span.start)
             return [] if entry is None else [entry]
-        keys = self.live.irange(span.start, span.end, (True, False), reverse)
-        return self.entries_of(list(islice(keys, limit)))
+        entries = self.live.irange_key(span.start, span.end, (True, False), reverse)
+        return list(islice(entries, limit))
 
     def entries_of(self, keys: list[bytes]) -> list[KeyIndex]:
         """Look up keys that exist. In one call, their cache misses overlap, which saves a third."""
@@ -207,12 +209,12 @@ class TreeIndex:
         """Scan the first `limit` keys of a range. Return the entries of those that existed at
         `revision`, and the rest of the range (None when done).
         """
-        keys = list(islice(self.live.irange(span.start, span.end, (True, False)), limit))
-        end = keys[-1] if len(keys) == limit else span.end
-        if gone := list(islice(self.gone.irange(span.start, end, (True, False)), limit)):
-            keys = sorted(keys + gone)[:limit]  # Merges the two runs in linear time.
-        rest = span.after(keys[-1]) if len(keys) == limit else None
-        entries = self.entries_of(keys)
+        live = self.live.irange_key(span.start, span.end, (True, False))
+        entries: list[KeyIndex] = list(islice(live, limit))
+        end = entries[-1].key if len(entries) == limit else span.end
+        if gone := list(islice(self.gone.irange_key(span.start, end, (True, False)), limit)):
+            entries = sorted(entries + gone, key=BY_KEY)[:limit]  # Two runs merge in linear time.
+        rest = span.after(entries[-1].key) if len(entries) == limit else None
         return [e for e in entries if 0 < e.created <= revision or e.at(revision)], rest
 
     def compact(self, revision: int, visits: int) -> list[bytes] | None:
@@ -236,17 +238,16 @@ class TreeIndex:
                     self.tombstones.compacted(entry.key)
             if entry.vanishes(bound):
                 del self.entries[entry.key]
-                self.gone.remove(entry.key)
+                self.gone.remove(entry)
             elif main == revision and entry.starts_dead_at(revision):
                 self.journal.keep(revision, entry)
         return dead
 
     def dismantle(self, slice_keys: int) -> Iterator[None]:
         """Free all memory in steps; freeing a million keys in one go takes 0.2 s."""
-        for keys in (self.live, self.gone):
-            while keys:
-                for _ in range(min(slice_keys, len(keys))):
-                    keys.pop()
+        for entries in (self.live, self.gone):
+            while entries:
+                remove_all(entries, entries[-slice_keys:])
                 yield
         while self.journal.take(_REVISION_MAX, slice_keys):
             yield
@@ -256,17 +257,18 @@ class TreeIndex:
             yield
 
     def check_invariants(self) -> None:
-        assert list(self.live) == sorted(k for k, e in self.entries.items() if e.created)
-        assert list(self.gone) == sorted(k for k, e in self.entries.items() if not e.created)
+        ordered = sorted(self.entries.values(), key=BY_KEY)
+        assert list(self.live) == [entry for entry in ordered if entry.created]
+        assert list(self.gone) == [entry for entry in ordered if not entry.created]
         for key, entry in self.entries.items():
             assert entry.key == key, (entry.key, key)
             assert entry.main <= self.modified, (key, entry.main, self.modified)
             entry.check_invariants()
 
 
-def _count_in(keys: SortedList, span: Span) -> int:
-    """Return the number of `keys` in the range."""
+def _count_in(entries: SortedKeyList, span: Span) -> int:
+    """Return the number of `entries` in the range."""
     if span.empty:
         return 0
-    end = len(keys) if span.end is None else keys.bisect_left(span.end)
-    return int(end - keys.bisect_left(span.start))
+    end = len(entries) if span.end is None else entries.bisect_key_left(span.end)
+    return int(end - entries.bisect_key_left(span.start))

@@ -286,20 +286,20 @@ class WriteTxn(ReadTxn):
         return Deleted(keys, prev_kvs)
 
     def delete_keys(self, keys: list[bytes]) -> None:
-        """Delete these keys in order. All of them must exist."""
+        """Delete these keys, which must exist and ascend."""
         self._delete(self._store.index.entries_of(keys))
 
     def _delete(self, entries: list[KeyIndex]) -> None:
         store, main, changes = self._store, self._main, self.changes
+        if not entries:
+            return
+        self.revision = main
+        store.index.tombstone(entries, main, len(changes))
         for entry in entries:
-            sub = len(changes)
-            store.index.tombstone(entry, main, sub)
-            store.backend.put(KEY, tombstone_key(main, sub), encode_tombstone(entry.key))
+            store.backend.put(KEY, tombstone_key(main, len(changes)), encode_tombstone(entry.key))
             changes.append(StoredEvent(entry.key, main, None))
             if store.leases:
                 self._move_lease(entry.key, 0)
-        if entries:
-            self.revision = main
 
     def end(self) -> int:
         """End the transaction and return the store's revision, one higher if anything changed."""

@@ -38,12 +38,12 @@ from esker.encryption import NO_KEYS, Keys
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
 from esker.node.apply.schema import CLUSTER, QUOTA
 from esker.node.files.etcd_files.convert import append_digest
+from esker.node.files.etcd_files.key_rows import with_revision
 from esker.node.files.etcd_files.rows import (
     BUCKETS,
     EtcdKeyValue,
     EtcdLease,
     EtcdMember,
-    with_revision,
 )
 from esker.protocol.codec.descriptors import protobuf_class
 from esker.snapshots.files import atomic_write, encrypting

@@ -35,7 +35,8 @@ _META_PAGES: Final = 2
 _NO_FREELIST: Final = (1 << 64) - 1
 """As in etcd's own files. bbolt takes the pages that nothing refers to as free."""
 
-WritePage = Callable[[int, int, bytes], int]
+WritePage = Callable[[int, int, list[bytes]], int]
+_pack_header: Final = HEADER.pack
 
 
 def pages_for(buckets: Iterable[Iterable[tuple[int, int]]]) -> int:
@@ -126,16 +127,15 @@ class BboltWriter:
             parts.append(key)
             parts.append(value)
         parts[0] = elements.getvalue()
-        return self._write_page(LEAF, len(rows), b"".join(parts))
+        return self._write_page(LEAF, len(rows), parts)
 
-    def _write_page(self, kind: int, count: int, payload: bytes) -> int:
+    def _write_page(self, kind: int, count: int, parts: list[bytes]) -> int:
         """Append a page and return its number."""
-        number = self._next
-        pages = _pages_of(len(payload))
+        number, size = self._next, sum(len(part) for part in parts)
+        pages = _pages_of(size)
         self._next += pages
-        self._file.write(HEADER.pack(number, kind, count, pages - 1))
-        self._file.write(payload)
-        self._file.write(bytes(pages * PAGE_SIZE - HEADER.size - len(payload)))
+        header = _pack_header(number, kind, count, pages - 1)
+        self._file.writelines([header, *parts, bytes(pages * PAGE_SIZE - _HEADER_BYTES - size)])
         return number
 
 
@@ -187,4 +187,4 @@ class _Branches:
         for key, page in children:
             elements.append(BRANCH_ELEMENT.pack(offset, len(key), page))
             offset += len(key) - BRANCH_ELEMENT.size
-        return self._write(BRANCH, len(children), b"".join(elements + [key for key, _ in children]))
+        return self._write(BRANCH, len(children), elements + [key for key, _ in children])

@@ -40,7 +40,7 @@ def tune_heap() -> None:
         set_option = ctypes.CDLL(None).mallopt
         set_option(_M_ARENA_MAX, 1)
         set_option(_M_MMAP_THRESHOLD, 4 << 20)
-        set_option(_M_TRIM_THRESHOLD, 8 << 20)
+        set_option(_M_TRIM_THRESHOLD, 24 << 20)
 
 
 def tune() -> None:

@@ -94,13 +94,13 @@ def _exceeds(store: Store, after: int, live_at: int) -> bool:
 def live_bytes(store: Store, revision: int) -> int:
     """Estimate the size of the keys that existed at a revision that is not compacted."""
     index, total = store.index, 0
-    for keys in (index.live, index.gone):
-        rows = size = 0
-        for position in Random(revision).sample(range(len(keys)), min(len(keys), SAMPLE_ROWS)):
+    for entries in (index.live, index.gone):
+        rows, size, count = 0, 0, len(entries)
+        for position in Random(revision).sample(range(count), min(count, SAMPLE_ROWS)):
             rows += 1
-            if (row := index.entries[keys[position]].at(revision)) is not None:
+            if (row := entries[position].at(revision)) is not None:
                 size += ROW_BYTES + len(store.backend.get(KEY, row) or b"")
             if size >= SAMPLE_BYTES:
                 break
-        total += size * len(keys) // max(1, rows)
+        total += size * count // max(1, rows)
     return total

@@ -12,6 +12,7 @@ from esker.raft.wal.replay import HEAD_KINDS
 
 _ZEROS = bytes(512 << 10)
 """One step of `zero_ahead`. An append that arrives during a step has to wait for it."""
+_LARGE_WRITE_BYTES: Final = 128 << 10
 AHEAD_BYTES: Final = 2 << 20
 """How far the zeros stay ahead. A whole segment at once would keep the disk busy for a second."""
 
@@ -32,6 +33,7 @@ class SegmentFile:
         self.synced = True
         self.size = file.size()
         self._zeroed = position
+        self._last_written = 0
         self._file = file
 
     @classmethod
@@ -72,7 +74,7 @@ class SegmentFile:
             flags = 0
         self.synced = False
         self._file.write_at(self.position, b"".join(parts))
-        written = offset - self.position
+        written = self._last_written = offset - self.position
         self.position, self.crc = offset, crc
         return written
 
@@ -84,8 +86,10 @@ class SegmentFile:
         """Zero part of the preallocated space. Return False if enough is zeroed.
 
         Once synced, the zeros make later fsyncs about a third faster, because the file system no
-        longer has to record newly initialized blocks.
+        longer has to record newly initialized blocks. Large writes would lose more than they gain.
         """
+        if self._last_written > _LARGE_WRITE_BYTES:
+            return False
         start = max(self._zeroed, self.position)
         if start >= min(self.size, self.position + AHEAD_BYTES):
             return False

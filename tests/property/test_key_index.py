@@ -100,7 +100,7 @@ def test_the_journal_finds_every_dead_row(script, visits):
                 entry = index.get(name)
                 dead = entry is not None and (main + sub) % 3 == 0
                 if dead:
-                    index.tombstone(entry, main, sub)
+                    index.tombstone([entry], main, sub)
                 else:
                     index.put(name, main, sub)
                 history[name].append((Revision(main, sub), dead))

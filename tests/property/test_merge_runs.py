@@ -7,19 +7,18 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
+from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.restore import merge_runs
+from esker.mvcc.sorted_entries import BY_KEY
 
 
 def merge(keys: list[bytes], step_keys: int) -> tuple[list[bytes], int]:
     """Return the merged keys and the number of steps."""
-    runs = [sorted(keys[at : at + step_keys]) for at in range(0, len(keys), step_keys)]
-    merging, steps = merge_runs(runs, step_keys), 1
-    try:
-        while True:
-            next(merging)
-            steps += 1
-    except StopIteration as end:
-        return end.value, steps
+    entries = [KeyIndex(key, 2, 0, 2, 1) for key in keys]
+    starts = range(0, len(keys), step_keys)
+    runs = [sorted(entries[at : at + step_keys], key=BY_KEY) for at in starts]
+    buckets = list(merge_runs(runs, step_keys))
+    return [entry.key for bucket in buckets for entry in bucket], len(buckets)
 
 
 @given(st.lists(st.binary(max_size=3), unique=True), st.integers(1, 10))

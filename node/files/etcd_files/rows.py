@@ -28,19 +28,18 @@ all other rows are dropped.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 
 import msgspec
 
 from esker.mvcc.backend import KEY, META
-from esker.mvcc.record import encode_put, encode_tombstone, message_of
-from esker.mvcc.revision import is_tombstone, main_of, row_key
+from esker.mvcc.revision import main_of, row_key
 from esker.mvcc.schema import (
     FINISHED_COMPACTED_REV,
     SCHEDULED_COMPACTED_REV,
     decode_int,
     encode_int,
 )
-from esker.mvcc.state import FIRST_REV
 from esker.node.apply.auth_store import AuthRole, AuthState, User
 from esker.node.apply.prefix_quotas import PrefixQuota
 from esker.node.apply.schema import (
@@ -64,6 +63,7 @@ from esker.node.apply.schema import (
     lease_id_of,
 )
 from esker.node.codec.protobuf_reader import reader
+from esker.node.files.etcd_files.key_rows import keys_from_etcd, keys_to_etcd, with_revision
 from esker.protocol.codec.protobuf import writer
 from esker.protocol.fields import Uint64
 from esker.protocol.messages import ApiMessage, Member, Permission, QuotaAction, UserAddOptions
@@ -142,7 +142,6 @@ _REVISIONS = {
 _ENABLED, _REVISION = b"authEnabled", b"authRevision"
 
 _pack = msgspec.msgpack.Encoder().encode
-_read_kv = reader(EtcdKeyValue)
 _read_lease, _write_lease = reader(EtcdLease), writer(EtcdLease)
 _read_alarm, _write_alarm = reader(EtcdAlarm), writer(EtcdAlarm)
 _read_user, _write_user = reader(EtcdUser), writer(EtcdUser)
@@ -150,17 +149,6 @@ _read_role, _write_role = reader(EtcdRole), writer(EtcdRole)
 _read_quota, _write_quota = reader(PrefixQuotaRequest), writer(PrefixQuotaRequest)
 
 # From etcd
-
-
-def _keys_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
-    for key, message in rows:
-        main, kv = main_of(key), _read_kv(message)
-        if is_tombstone(key):
-            yield key, encode_tombstone(kv.key)
-        elif message:
-            # An empty row only raises the revision (`with_revision`), as the compaction mark does
-            # too. As a put, it would create the same key again with every bump.
-            yield key, encode_put(kv.key, kv.value, kv.create_revision, main, kv.version, kv.lease)
 
 
 def _meta_from_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -234,7 +222,7 @@ FROM_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH_ROLES: _roles_from_etcd,
     AUTH_USERS: _users_from_etcd,
     CLUSTER: _cluster_rows,
-    KEY: _keys_from_etcd,
+    KEY: partial(keys_from_etcd, reader(EtcdKeyValue)),
     LEASE: _leases_from_etcd,
     MEMBERS: _members_from_etcd,
     META: _meta_from_etcd,
@@ -247,30 +235,10 @@ one.
 # To etcd
 
 
-def _keys_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
-    for key, row in rows:
-        main_of(key)  # Raises CorruptionError for a damaged key.
-        yield key, message_of(key, row)
-
-
 def keep_revision(rows: Iterable[Row], meta: Mapping[bytes, bytes]) -> Iterator[Row]:
     """Like `with_revision`, for the compact revision in esker's `meta`."""
     marks = (decode_int(meta[name]) for name in _REVISIONS.values() if name in meta)
     return with_revision(rows, max(marks, default=0))
-
-
-def with_revision(rows: Iterable[Row], compacted: int) -> Iterator[Row]:
-    """Yield the rows of etcd's key bucket, and an empty one at the compact revision if they end
-    before that, as they do after --bump-revision.
-
-    etcdutl takes the last row for the current revision, and etcd 3.4 does so too unless
-    the compaction has finished. etcdutl's own --bump-revision writes the same row.
-    """
-    key = row_key(0, 0)
-    for key, value in rows:
-        yield key, value
-    if compacted > max(main_of(key), FIRST_REV):
-        yield row_key(compacted, 0), b""
 
 
 def _meta_to_etcd(rows: Iterable[Row]) -> Iterator[Row]:
@@ -331,7 +299,7 @@ TO_ETCD: Mapping[str, Callable[[Iterable[Row]], Iterator[Row]]] = {
     AUTH_ROLES: _roles_to_etcd,
     AUTH_USERS: _users_to_etcd,
     CLUSTER: _cluster_rows,
-    KEY: _keys_to_etcd,
+    KEY: keys_to_etcd,
     LEASE: _leases_to_etcd,
     MEMBERS: _members_to_etcd,
     META: _meta_to_etcd,
