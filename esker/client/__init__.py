@@ -19,11 +19,11 @@ Each layer imports only those below it, and each package's docstring lists its m
 from __future__ import annotations
 
 from collections.abc import Callable
+from importlib import import_module
 from inspect import signature
-from typing import Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from esker.client import op
-from esker.client.blocking.client import BlockingClient
 from esker.client.blocking.keys import (
     BlockingCall,
     BlockingClaim,
@@ -31,9 +31,6 @@ from esker.client.blocking.keys import (
     BlockingRange,
     BlockingWatch,
 )
-from esker.client.blocking.queues import BlockingQueue
-from esker.client.blocking.recipes import BlockingLock, BlockingMirror, BlockingTick
-from esker.client.client import Client
 from esker.client.discovery import discover
 from esker.client.errors import (
     AuthenticationFailed,
@@ -80,21 +77,45 @@ from esker.client.errors import (
 )
 from esker.client.keys import Claim, KeyClient, Lease, Range, Watch
 from esker.client.op import TxnResult
-from esker.client.recipes.leading import Candidate
-from esker.client.recipes.locks import Lock
-from esker.client.recipes.mirror_content import Snapshot, View
-from esker.client.recipes.mirrors import Mirror
-from esker.client.recipes.queues.attempts import Job
-from esker.client.recipes.queues.inspection import QueueStats
-from esker.client.recipes.queues.processes import Child, ProcessLimits, ProcessPool
-from esker.client.recipes.queues.queue import Queue
-from esker.client.recipes.queues.records import AttemptInfo, JobInfo
-from esker.client.recipes.schedules import Schedule, check_schedule, read_schedule
-from esker.client.recipes.ticks import Tick
 from esker.client.settings import Settings
 from esker.client.transport.call import Call
 from esker.protocol import messages, rpcs
 from esker.protocol.kv import Event, EventType, KeyValue
+
+if TYPE_CHECKING:
+    from esker.client.blocking.client import BlockingClient
+    from esker.client.blocking.queues import BlockingQueue
+    from esker.client.blocking.recipes import BlockingLock, BlockingMirror, BlockingTick
+    from esker.client.client import Client
+    from esker.client.recipes.leading import Candidate
+    from esker.client.recipes.locks import Lock
+    from esker.client.recipes.mirror_content import Snapshot, View
+    from esker.client.recipes.mirrors import Mirror
+    from esker.client.recipes.queues.attempts import Job
+    from esker.client.recipes.queues.inspection import QueueStats
+    from esker.client.recipes.queues.processes import Child, ProcessLimits, ProcessPool
+    from esker.client.recipes.queues.queue import Queue
+    from esker.client.recipes.queues.records import AttemptInfo, JobInfo
+    from esker.client.recipes.schedules import Schedule, check_schedule, read_schedule
+    from esker.client.recipes.ticks import Tick
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the recipes on first use: most of eskerctl's commands need none."""
+        for path in _WITH_RECIPES if name in __all__ else ():
+            if hasattr(module := import_module(f"{__name__}.{path}"), name):
+                return globals().setdefault(name, getattr(module, name))
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})
+
+
+_WITH_RECIPES = (
+    *("client", "blocking.client", "blocking.recipes", "recipes.mirror_content"),
+    *("recipes.schedules", "recipes.queues.processes", "recipes.queues.records"),
+    *("recipes.queues.queue",),
+)
 
 __all__ = [
     "AttemptInfo",
@@ -208,10 +229,14 @@ def connect(*arguments: Any, **options: Any) -> Client:
 
     Use it in an `async with` block, or `close` it. Raises InvalidSettings.
     """
+    from esker.client.client import Client
+
     return Client(Settings(*arguments, **options))
 
 
 @_arguments_of(Settings)
 def connect_blocking(*arguments: Any, **options: Any) -> BlockingClient:
     """Like `connect`, for code without asyncio. Use it in a `with` block, or `close` it."""
+    from esker.client.blocking.client import BlockingClient
+
     return BlockingClient(connect(*arguments, **options))

@@ -13,22 +13,28 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import wraps
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 import click
 from click.core import ParameterSource
 
 from esker.client import (
-    BlockingClient,
+    KeyClient,
     NoLeader,
     OutcomeUnknown,
     Unreachable,
-    connect_blocking,
     discover,
     op,
     settings,
 )
+from esker.client.blocking.key_client import BlockingKeyClient
 from esker.protocol import secret
+
+if TYPE_CHECKING:
+    from esker.client import BlockingClient
+
+Keys = BlockingKeyClient[KeyClient]
+Blocking = TypeVar("Blocking", bound=Keys)
 
 if TYPE_CHECKING:
     from esker.backup.moments import Moment
@@ -297,32 +303,45 @@ def new_client(*, no_deadline: bool = False, table: bool = True) -> BlockingClie
     With `no_deadline`, requests time out only if --command-timeout is given. Pass `table=False` if
     the command cannot print a table, so that `-w table` is rejected before anything is changed.
     """
+    from esker.client import BlockingClient, Client
+
+    return _shared(BlockingClient, Client, no_deadline, table)
+
+
+def new_key_client(*, no_deadline: bool = False, table: bool = True) -> Keys:
+    """Like `new_client`, without the time that importing the recipes takes."""
+    return _shared(BlockingKeyClient, KeyClient, no_deadline, table)
+
+
+def _shared(
+    kind: type[Blocking], inner: type[KeyClient], no_deadline: bool, table: bool
+) -> Blocking:
     if write_format() == "table" and not table:
         fail("table not supported as output format", BAD_FEATURE)
-    client = client_in_use()
-    if client is None:
+    client: Any = client_in_use()
+    if not isinstance(client, kind):
         root = click.get_current_context().find_root()
-        client = root.meta[_CLIENT] = root.with_resource(_connect())
+        client = root.meta[_CLIENT] = root.with_resource(kind(inner(_settings())))
         if setting("debug", False):
             click.echo(client.settings, err=True)
     if no_deadline and not is_set("command_timeout"):
-        return client.with_options(timeout=None)
-    return client
+        client = client.with_options(timeout=None)
+    return cast(Blocking, client)
 
 
-def client_in_use() -> BlockingClient | None:
+def client_in_use() -> Keys | None:
     """Return the client, if the command has asked for it."""
-    client: BlockingClient | None = click.get_current_context().meta.get(_CLIENT)
+    client: Keys | None = click.get_current_context().meta.get(_CLIENT)
     return client
 
 
-def _connect() -> BlockingClient:
+def _settings() -> settings.Settings:
     token: str = setting("auth_jwt_token", "").strip()
     if not (token.isascii() and token.isprintable()):
         fail("--auth-jwt-token must be one line of ASCII characters", BAD_ARGUMENTS)
     name, password = ("", "") if token else _credentials()
     timeout = setting("command_timeout", 5.0)
-    return connect_blocking(
+    return settings.Settings(
         _discovered() or parse_endpoints(setting("endpoints", "127.0.0.1:2379")),
         user=name,
         password=password,

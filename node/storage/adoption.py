@@ -40,7 +40,6 @@ from esker.node.files.bootstrap import (
 )
 from esker.node.files.etcd_files.convert import Advance, ConversionError, to_esker
 from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory, read_directory
-from esker.node.files.etcd_files.replay import replay
 from esker.node.files.etcd_files.wal import SEGMENT_NAME, is_etcd_segment, segments_in
 from esker.node.files.restore import first_generation
 from esker.node.runtime.failpoint import Hit, ignore
@@ -255,6 +254,8 @@ class Adoption:
         self, found: EtcdDirectory, term: int, origin: int, size: int
     ) -> Snapshot:
         """Verify the converted database as a start does, and add the log's tail and the members."""
+        from esker.node.files.etcd_files.replay import replay  # Few starts need it.
+
         backend = LmdbBackend(
             self._staged.backend,
             tables=TABLES,

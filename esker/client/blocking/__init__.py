@@ -3,7 +3,7 @@
 Leases are therefore renewed, and pings answered, whatever the calling thread is doing. Nothing here
 knows about the protocol; each method only carries a call over to that loop.
 
-client                   `BlockingClient`
+client, key_client       `BlockingClient`, and its base without the recipes
 recipes, keys, queues    the twins of the objects that it returns
 handlers                 runs the handler of `work` in threads or child processes
 twins                    turns an asyncio method into a blocking one

@@ -30,6 +30,7 @@ from esker.ctl.options import (
     fail,
     key_range,
     new_client,
+    new_key_client,
     parse_int,
     takes,
     write_format,
@@ -80,7 +81,7 @@ def _range(command: str, args: Sequence[str], prefix: bool, from_key: bool) -> t
 def put(**options: Any) -> None:
     """Write a key: put <key> <value>. Without <value>, the value is read from standard input."""
     request = put_request(**options)
-    show(new_client(table=False).call(rpcs.PUT, request))
+    show(new_key_client(table=False).call(rpcs.PUT, request))
 
 
 def put_request(
@@ -132,7 +133,7 @@ def get(*, print_value_only: bool, stream: bool, **options: Any) -> None:
     is_simple = write_format() == "simple"
     if print_value_only and not is_simple:
         fail("print-value-only is only for `--write-out=simple`", BAD_ARGUMENTS)
-    client = new_client(table=False)
+    client = new_key_client(table=False)
     if stream:
         with client.open(rpcs.RANGE_STREAM, request) as call:
             parts = (message.range_response for message in call if message.range_response)
@@ -220,7 +221,7 @@ def _can_paginate(request: m.RangeRequest) -> bool:
 )
 def delete(**options: Any) -> None:
     """Delete a key or a range: del <key> [range_end]."""
-    show(new_client(table=False).call(rpcs.DELETE_RANGE, delete_request(**options)))
+    show(new_key_client(table=False).call(rpcs.DELETE_RANGE, delete_request(**options)))
 
 
 def delete_request(
@@ -260,7 +261,7 @@ def txn(interactive: bool) -> None:
     Reads three lists from standard input, each ended by a blank line: the comparisons, the success
     requests and the failure requests.
     """
-    client = new_client(table=False)
+    client = new_key_client(table=False)
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     compares, success, failure = titles if interactive else ("", "", "")
     when = [parse_compare(line) for line in read_section(compares)]
@@ -292,5 +293,5 @@ def parse_request(line: str) -> op.Operation:
 def compaction(number: str, physical: bool) -> None:
     """Discard the history before a revision: compaction <revision>."""
     revision = parse_int(number, "{}", exit_code=ERROR)
-    new_client(no_deadline=physical).call(rpcs.COMPACT, m.CompactionRequest(revision, physical))
+    new_key_client(no_deadline=physical).call(rpcs.COMPACT, m.CompactionRequest(revision, physical))
     click.echo(f"compacted revision {revision}")

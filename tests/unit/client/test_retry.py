@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+import esker.client
 from esker import client
 from esker.client import Client, connect, op, rpcs
 from esker.client import messages as m
@@ -252,6 +253,10 @@ async def test_mistakes_are_caught_before_sending(kv: Client, server: StubServer
     with pytest.raises(ValueError, match="use `get`"):
         kv.range("a")
     assert not server.calls
+
+
+def test_every_public_name_can_be_imported() -> None:
+    assert [name for name in esker.client.__all__ if not hasattr(esker.client, name)] == []
 
 
 def test_importing_the_client_does_not_import_the_server() -> None:

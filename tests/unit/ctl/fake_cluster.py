@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from esker.client import Client, rpcs
+from esker.client import KeyClient, rpcs
 from esker.client.transport.codec import decode
 from esker.node.codec.json_codec import JsonCodec
 from esker.protocol import messages
@@ -26,13 +26,15 @@ Respond = Callable[[str, Mapping[str, Any], str], Mapping[str, Any]]
 
 
 def respond_with(monkeypatch: pytest.MonkeyPatch, respond: Respond) -> None:
-    async def call(client: Client, rpc: rpcs.Rpc[Any, Any], request: Any = None, **_: bool) -> Any:
+    async def call(
+        client: KeyClient, rpc: rpcs.Rpc[Any, Any], request: Any = None, **_: bool
+    ) -> Any:
         body = json.loads(JsonCodec(0, 0, int).encoder(rpc.request)(request or rpc.request()))
         response = await asyncio.to_thread(respond, rpc.path[1:], body, client.endpoints[0])
         parsed = protobuf_class(rpc.response)(**_fields(rpc.response, response))
         return decode(rpc.response, parsed.SerializeToString())
 
-    monkeypatch.setattr(Client, "call", call)
+    monkeypatch.setattr(KeyClient, "call", call)
 
 
 def _fields(message_type: type, body: Mapping[str, Any]) -> dict[str, Any]:

@@ -72,7 +72,7 @@ def test_a_command_loads_little_else(argument: str, modules: list[str]) -> None:
     loaded = done.stdout.split()
     assert [name.rpartition(".")[2] for name in loaded if ".commands." in name] == modules
     unwanted = {"rich", "lmdb", "aiohttp", "esker.objects.values", "esker.node.config"}
-    assert not unwanted & set(loaded)
+    assert not {*unwanted, "esker.client.recipes", "http.client"} & set(loaded)
 
 
 # -- the input of `eskerctl txn`
