@@ -1,6 +1,6 @@
-# One esker member. BASE_IMAGE can be any Debian image with Python 3.11, venv and ca-certificates.
+# One esker member. BASE_IMAGE can be any Debian image with Python 3.11 or later, venv and ca-certificates.
 # `--target kubeadm` builds the variant that takes the place of kubeadm's etcd image.
-ARG BASE_IMAGE=python:3.11-slim
+ARG BASE_IMAGE=python:3.14-slim
 
 FROM ${BASE_IMAGE} AS packages
 # Debian's own Python has its headers in a separate package.

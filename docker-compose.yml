@@ -1,5 +1,5 @@
 # Three members on one network, each with its own volume: `docker compose up --build`.
-# BASE_IMAGE can be any Debian image with Python 3.11. Ports are published on loopback only, because a
+# BASE_IMAGE can be any Debian image with Python 3.11 or later. Ports are published on loopback only, because a
 # new cluster has no authentication. Set N1_PORT=2379 to expose n1 to other machines.
 
 x-member: &member
@@ -8,7 +8,7 @@ x-member: &member
     context: .
     network: ${BUILD_NETWORK:-default}
     args:
-      BASE_IMAGE: ${BASE_IMAGE:-python:3.11-slim}
+      BASE_IMAGE: ${BASE_IMAGE:-python:3.14-slim}
   networks: [cluster]
   restart: unless-stopped
   stop_grace_period: 20s
@@ -55,7 +55,7 @@ services:
       dockerfile: clients.Dockerfile
       network: ${BUILD_NETWORK:-default}
       args:
-        BASE_IMAGE: ${BASE_IMAGE:-python:3.11-slim}
+        BASE_IMAGE: ${BASE_IMAGE:-python:3.14-slim}
         ESKER_IMAGE: ${ESKER_IMAGE:-esker}
     profiles: [fault-injection]
     depends_on: [n1, n2, n3]
