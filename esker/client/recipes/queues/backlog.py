@@ -1,14 +1,14 @@
 """What a consumer knows of the waiting jobs, and which of them it should claim.
 
 Every transaction of a consumer also lists the heads of the queue's lists, so that the next one can
-claim without reading first. A delayed job is claimed straight from its list, which is ordered by
-priority and then by due time. So that list is read in one range per priority, to skip the jobs that
-are not due yet:
+claim without reading first. Usually one range is enough for that. But a delayed job is claimed
+straight from its list, which is ordered by priority and then by due time. So the ranges have to
+skip the jobs that are not due yet, and all but the first few suspects:
 
-    later:  | priority 5: due, due, next week | priority 0: due, tomorrow, tomorrow | ...
-            [───────────────────)             [───────────────)                     [────)
+    later:5  due, due, next week │ later:0  due, tomorrow │ lost:  a, b, c, d, e, f │ ready:  ...
+    [────────────────)           [─────────────)          [─────────────────)       [───────────)
 
-The last range finds the priorities that are not known yet, as does the start of each other one.
+Each range starts where the previous section ends, so it also finds the sections that are new.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Backlog:
     """The heads of the lists as they were at `revision`. Times are in nanoseconds of Unix time.
 
     - `_limits`: where the listing was cut off.
-    - `_priorities`: those that delayed jobs have had, as they are written in keys.
+    - `_sections`: the priorities that delayed jobs have had, and `LOST` while there are suspects.
     - `_window_end`: where the next listing of the ready jobs ends.
     - `_spread`: among how many batches the next is drawn, so that competing consumers collide less.
     """
@@ -54,57 +54,56 @@ class Backlog:
         self._entries: dict[bytes, set[Entry]] = {READY: set(), LATER: set(), LOST: set()}
         self._limits = [_Limit(b"")]
         self._is_ready_whole = False
-        self._priorities: set[bytes] = set()
+        self._sections: set[bytes] = set()
         self._ready_end = self._window_end = end_of(layout.lists + READY)
-        self._lost_read = keys_of(layout.lists + LOST, limit=1)
         self._spread = _SPREAD_MIN
 
     # -- listing
 
     def reads(self, wanted: int, now: int) -> list[RangeRequest]:
         """Return the reads of a listing that has enough for `wanted` jobs."""
-        lists, batch = self._layout.lists, min(wanted, JOBS_MAX)
+        start, batch = self._layout.lists, min(wanted, JOBS_MAX)
         limit = min(max(batch * max(1, int(self._spread)), _PAGE_JOBS_MIN), _PAGE_JOBS_MAX)
-        reads = [keys_of(lists + READY, self._window_end, limit), self._lost_read]
-        start = later = lists + LATER
-        for priority in sorted(self._priorities):
-            horizon = b"%b%b%016x" % (later, priority, now + HORIZON_SECONDS * 10**9)
-            reads.append(keys_of(start, horizon, limit))
-            start = end_of(later + priority)
-        return [*reads, keys_of(start, end_of(later), limit)]
+        reads = []
+        for section in sorted(self._sections):
+            prefix = self._layout.lists + section
+            horizon = b"%b%016x" % (prefix, now + HORIZON_SECONDS * 10**9)
+            reads.append(keys_of(start, end_of(prefix) if section == LOST else horizon, limit))
+            start = end_of(prefix)
+        return [*reads, keys_of(start, self._window_end, limit)]
 
     def update(
         self, revision: int, reads: Sequence[RangeRequest], pages: Iterable[RangeResponse]
     ) -> None:
-        ready, lost, *later = pages
+        self.forget()
         self.revision, self._limits = revision, []
-        self._entries = {LOST: set(self._entries_in(lost, LOST)), LATER: set()}
-        self._update_ready(reads[0], ready)
-        for read, page in zip(reads[2:], later, strict=True):
-            if entries := self._entries_in(page, LATER):
-                self._entries[LATER].update(entries)
-                self._priorities.update(entry.place[:2] for entry in entries)
-            if page.more:
-                last = entries[-1]
-                # If the range ends within this priority, the rest of it is due no earlier.
-                is_final = read.range_end.startswith(self._layout.lists + LATER + last.place[:2])
-                self._limits.append(_Limit(last.place, last.time if is_final else 0))
+        sections, lists = self._sections - {LOST}, self._layout.lists
+        for read, page in zip(reads, pages, strict=True):
+            entries = [self._layout.entry_at(pair.key) for pair in page.kvs]
+            for entry in entries:
+                self._entries[entry.list].add(entry)
+                if entry.list != READY:
+                    sections.add(_section_of(entry))
+            if not page.more or (last := entries[-1]).list == READY:
+                continue
+            if read.range_end > end_of(lists + _section_of(last)):
+                self._limits.append(_Limit(b""))  # A new section has hidden the ones after it.
+            elif last.list == LATER:
+                self._limits.append(_Limit(last.place, since=last.time))
+        self._sections = sections
+        self._update_window(read, page, [entry for entry in entries if entry.list == READY])
 
-    def _update_ready(self, read: RangeRequest, page: RangeResponse) -> None:
-        entries, prefix = self._entries_in(page, READY), self._layout.lists + READY
-        self._entries[READY] = set(entries)
+    def _update_window(self, read: RangeRequest, page: RangeResponse, ready: list[Entry]) -> None:
+        prefix = self._layout.lists + READY
         self._is_ready_whole = not page.more and read.range_end == self._ready_end
-        if not self._is_ready_whole:
-            end = entries[-1].place if page.more else read.range_end[len(prefix) :]
-            self._limits.append(_Limit(end))
         if not page.more:
             self._window_end = self._ready_end
-        elif page.count > 4 * _WINDOW_JOBS:
-            self._window_end = prefix + _window_after(entries)
-
-    def _entries_in(self, page: RangeResponse, kind: bytes) -> list[Entry]:
-        skipped = len(self._layout.lists) + len(kind)
-        return [Entry(pair.key[skipped:], kind) for pair in page.kvs]
+            if not self._is_ready_whole:
+                self._limits.append(_Limit(read.range_end[len(prefix) :]))
+        elif ready:
+            self._limits.append(_Limit(ready[-1].place))
+            if page.count > 4 * _WINDOW_JOBS:
+                self._window_end = prefix + _window_after(ready)
 
     def forget(self) -> None:
         """Call this if the listing is out of date."""
@@ -134,8 +133,8 @@ class Backlog:
     def available(self, now: int, *, with_suspect: bool) -> list[Entry]:
         """Return the jobs that can be claimed, in order, as far as none can be missing."""
         entries = [*self._entries[READY], *(e for e in self._entries[LATER] if e.time <= now)]
-        if with_suspect:
-            entries += self._entries[LOST]
+        if with_suspect and self.has_suspect:
+            entries.append(min(self._entries[LOST]))
         entries.sort()
         if limits := [limit.place for limit in self._limits if limit.since <= now]:
             end = min(limits)
@@ -174,6 +173,10 @@ class Backlog:
         end = min((limit.place for limit in self._limits), default=b"\xff")
         if any(each.place <= end and each not in self._entries[each.list] for each in entries):
             self._spread = min(2 * self._spread / _NARROWING, _PAGE_JOBS_MAX)
+
+
+def _section_of(entry: Entry) -> bytes:
+    return LATER + entry.place[:2] if entry.list == LATER else entry.list
 
 
 def _window_after(page: list[Entry]) -> bytes:

@@ -90,14 +90,14 @@ class Role(NamedTuple):
 class _Registration:
     """What lasts as long as a consumer's lease.
 
-    - `kv`: the client, fenced by `claim`, and retrying for as long as that lasts.
+    - `kv`: the client, retrying for as long as `claim` lasts.
     - `known_at`: the revision up to which all removals of its jobs have been handled.
     - `removals`: the `ended:` keys of those that have been seen since the last step.
     - `may_have_keys`: a run or a mark may exist that the planner does not know of.
     """
 
     def __init__(self, kv: KeyClient, claim: Claim, owner: bytes, line: Line) -> None:
-        self.kv = kv.fenced_by(claim).with_options(**claim.patience)
+        self.kv, self.held = kv.with_options(**claim.patience), claim.held
         self.claim, self.owner, self.line = claim, owner, line
         self.worker, self.numbers = seams.process_name(), count()
         self.known_at = claim.revision
@@ -235,7 +235,7 @@ class Consumer:
             await self._exchange(own, step)
         elif isinstance(step, Join):
             operations = [*own.line.joining(), *nested(step.reads)]
-            found = await own.kv.txn(then=operations, idempotent=True)
+            found = await own.kv.fenced_by(own.claim).txn(then=operations, idempotent=True)
             ahead, *pages = pages_in(found.responses)
             own.line.watch(found.revision, ahead)
             planner.listed(step.reads, found.revision, pages, clock.monotonic())
@@ -359,20 +359,21 @@ class Consumer:
             self._note_stored(own, step.ending, result.revision)
         else:
             planner.not_stored()
-        jobs: list[Held] = []
+        jobs: list[Held] | None = []
         if result and result.responses:
             pages = pages_in(result.responses)
             if run and getattr(result.responses[0], "succeeded", False):
                 run.revision = result.revision
-                jobs = transactions.claimed(run, pages)
+                jobs = transactions.claimed(self._layout, run, pages)
             listing = list(pages)[-len(step.reads) :]  # An `on_done` may have read something too.
             planner.listed(step.reads, result.revision, listing, seams.clock.monotonic())
         else:
-            # The response was lost, or etcd may have applied what it has rejected.
             planner.outdated()
-            if run and (result or rejection):
-                jobs, _ = await recovery.read_run(own.kv, self._layout, run.key)
+            if result or rejection:  # The response was lost, or etcd has applied what it rejected.
+                jobs = None
         if run:
+            if jobs is None:
+                jobs, _ = await recovery.read_run(own.kv, self._layout, run.key)
             planner.claimed(step.claiming, jobs, seams.clock.monotonic())
         own.may_have_keys = had_keys or step.is_draining
         if rejection:
@@ -405,7 +406,10 @@ class Consumer:
             for claim in self._handlers[held].fences
         ]
         kv = own.kv.fenced_by(*fences) if fences else own.kv
-        return await kv.txn_once(when=ending.when, then=then, otherwise=ending.otherwise)
+        own.claim.check()
+        return await kv.txn_once(
+            when=[own.held, *ending.when], then=then, otherwise=ending.otherwise
+        )
 
     def _note_stored(self, own: _Registration, jobs: list[Held], revision: int) -> None:
         own.known_at = revision
@@ -416,10 +420,10 @@ class Consumer:
                 handler.finish(is_stored=True)
 
     def _handle_conflict(self, own: _Registration, jobs: list[Held], result: TxnResult) -> None:
-        """The jobs are sent again if a removal or a new successor explains the failure."""
-        marks, has_new_successor = transactions.learn(jobs, result.responses)
+        """The jobs are sent again if anything that has been learned explains the failure."""
+        marks, has_changed = transactions.learn(jobs, result.responses)
         news = {pair.value for pair in marks if pair.mod_revision > own.known_at}
-        if news - {REMOVED} or not (news or has_new_successor):
+        if news - {REMOVED} or not (news or has_changed):
             raise own.claim.lose("the keys of its jobs were changed")
         own.known_at = result.revision
         self._note_removals(own, marks)

@@ -245,12 +245,12 @@ def _converting(layout: Layout, old: Old) -> Operation:
     """It does nothing if another consumer was faster."""
     operations: list[Operation] = [op.delete(old.pair.key), *old.cleanup]
     for job in old.lost or old.jobs:
-        operations.append(transactions.putting_payload(layout, job))
         operations.append(transactions.putting_record(layout, job.entry, job.record))
         if old.is_successor:
+            operations.append(transactions.putting_payload(layout, job))
             operations.append(_placing_successor(layout, job.entry))
         else:
-            operations += transactions.listing(layout, job.entry)
+            operations += transactions.putting(layout, job)
     is_unchanged = op.mod_revision(old.pair.key) == old.pair.mod_revision
     return op.txn(when=[is_unchanged], then=transactions.nested(operations))
 

@@ -24,6 +24,7 @@ from esker.client.recipes.queues.layout import (
     name_of,
 )
 from esker.client.recipes.queues.records import Payload, Stored
+from esker.client.recipes.queues.transactions import nested
 from esker.client.runtime import seams
 from esker.protocol import status
 
@@ -50,12 +51,17 @@ def new_job(
     if keep is not None:
         check_ttl(keep, "keep")
     payload, now = to_bytes(value), ascending_time()
-    unique = b"%016x%012x" % (now, seams.random.getrandbits(48))
-    name, token = (unique, b"") if job_id is None else (to_bytes(job_id), unique)
+    due, unique = _due(delay, at) if delay or at else 0, seams.random.getrandbits(48)
+    if job_id is None:  # Neighbors in a list are then neighbors among the payloads too.
+        name, token = (
+            b"%d%02x%016x%012x" % (bool(due), PRIORITY_MAX - priority, due or now, unique),
+            b"",
+        )
+    else:
+        name, token = to_bytes(job_id), b"%016x%012x" % (now, unique)
     if (size := len(payload) + 8 * len(name)) > JOB_BYTES_MAX:
         problem = f"the job is larger than {JOB_BYTES_MAX} bytes ({size}, with its keys)"
         raise RequestTooLarge(problem, status.RESOURCE_EXHAUSTED)
-    due = _due(delay, at) if delay or at else 0
     entry = Entry.of(
         LATER if due else READY,
         name_of(name, token, len(payload)),
@@ -99,12 +105,16 @@ class Producer:
         if not calls:
             return
         kv = self._kv.fenced_by(*fences) if fences else self._kv
-        operations: list[Operation] = [transactions.adding(layout, each.item) for each in calls]
-        result = await kv.txn_once(then=operations)
-        for position, call in enumerate(calls):
-            if not call.item.entry.is_named:
-                settle(call, True)
-            elif result.responses:
+        named = [call for call in calls if call.item.entry.is_named]
+        unnamed = [call for call in calls if not call.item.entry.is_named]
+        puts = [put for call in unnamed for put in transactions.putting(layout, call.item)]
+        result = await kv.txn_once(
+            then=[*(transactions.adding(layout, call.item) for call in named), *nested(puts)]
+        )
+        for call in unnamed:
+            settle(call, True)
+        for position, call in enumerate(named):
+            if result.responses:
                 settle(call, getattr(result.responses[position], "succeeded", False))
             else:
                 settle(call, await self._was_added(call.item, result.revision))

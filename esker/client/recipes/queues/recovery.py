@@ -89,7 +89,7 @@ async def read_run(kv: KeyClient, layout: Layout, key: bytes) -> tuple[list[Held
     if not next(pages).kvs:
         return [], 0
     marks = {each.key: each.value for each in next(pages).kvs}
-    jobs = transactions.claimed(run, pages)
+    jobs = transactions.holding(run, transactions.loaded(value.entries, pages))
     for held in jobs:
         held.is_removed |= marks.get(held.ended_key) == REMOVED
         if held.job.entry.is_named and (successors := next(pages).kvs):

@@ -70,6 +70,8 @@ class Run:
 
     - `name`: the end of its key, which was created at `revision`.
     - `ended`: how many of the jobs have left it.
+    - `span`: a range that has their payloads and no others, if there is one. One operation then
+      reads them all, and one deletes them.
     """
 
     def __init__(self, layout: Layout, name: bytes, value: Claiming, revision: int = 0) -> None:
@@ -78,6 +80,7 @@ class Run:
         self.ended_prefix = layout.ended + name + b":"
         self.attempt = AttemptInfo(value.worker, value.started)
         self.ended = 0
+        self.span: tuple[bytes, bytes] | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -134,15 +137,19 @@ def unchanged_since(start: bytes, end: bytes, revision: int) -> Compare:
 
 def adding(layout: Layout, job: Stored) -> TxnRequest:
     """A named job is refused while one with its ID waits, and follows one that runs."""
-    entry, payload = job.entry, putting_payload(layout, job)
+    entry = job.entry
     if not entry.is_named:
-        return op.txn(then=[payload, *listing(layout, entry)])
+        return op.txn(then=putting(layout, job))
     placing = op.txn(
         when=[op.missing(layout.running + entry.id)],
         then=listing(layout, entry),
         otherwise=[following(layout, entry)],
     )
-    return op.txn(when=_none_waits(layout, entry.id), then=[payload, placing])
+    return op.txn(when=_none_waits(layout, entry.id), then=[putting_payload(layout, job), placing])
+
+
+def putting(layout: Layout, job: Stored) -> list[Operation]:
+    return [putting_payload(layout, job), *listing(layout, job.entry)]
 
 
 def _none_waits(layout: Layout, job_id: bytes) -> list[Compare]:
@@ -225,13 +232,38 @@ def claiming(layout: Layout, run: Run, listed_at: int) -> TxnRequest:
         if entry.is_named:
             writes.append(DeleteRangeRequest(layout.waiting + entry.id))
             writes.append(PutRequest(layout.running + entry.id, run.name))
-    return op.txn(when=[none_newer, *exist], then=nested([*writes, *loading(layout, entries)]))
+    span = _likely_span(layout, entries)
+    reads = [RangeRequest(*span, len(entries))] if span else loading(layout, entries)
+    return op.txn(when=[none_newer, *exist], then=nested([*writes, *reads]))
 
 
-def claimed(run: Run, pages: Iterator[RangeResponse]) -> list[Held]:
-    """Take the responses to `loading`. A job whose payload was deleted counts as removed."""
+def _likely_span(layout: Layout, entries: Sequence[Entry]) -> tuple[bytes, bytes] | None:
+    """The payloads of unnamed jobs that have never moved are in the order of their entries."""
+    first, last = entries[0], entries[-1]
+    if first is last or first.priority != last.priority:
+        return None
+    if any(entry.is_named or entry.has_record or entry.list != first.list for entry in entries):
+        return None
+    return layout.payload + first.name, layout.payload + last.name + b"\0"
+
+
+def claimed(layout: Layout, run: Run, pages: Iterator[RangeResponse]) -> list[Held] | None:
+    """Take the responses to `claiming`. Return None if it has read other jobs' payloads."""
+    entries = run.value.entries
+    if (span := _likely_span(layout, entries)) is None:
+        return holding(run, loaded(entries, pages))
+    pairs = next(pages).kvs
+    if [pair.key for pair in pairs] != [layout.payload + entry.name for entry in entries]:
+        return None
+    run.span = span
+    payloads = (_decode_payload(pair.value) for pair in pairs)
+    return holding(run, map(Stored, entries, payloads))
+
+
+def holding(run: Run, stored: Iterable[Stored | None]) -> list[Held]:
+    """A job whose payload was deleted counts as removed."""
     jobs = []
-    for position, job in enumerate(loaded(run.value.entries, pages)):
+    for position, job in enumerate(stored):
         if job is None:
             empty = Stored(run.value.entries[position], Payload(b""))
             jobs.append(Held(run, position, empty, outcomes.removed(empty), is_removed=True))
@@ -251,7 +283,12 @@ def moving(layout: Layout, move: Move) -> list[Operation]:
 
 
 def deleting(layout: Layout, job: Stored, outcome: Delete, lease: int) -> list[Operation]:
-    operations: list[Operation] = [DeleteRangeRequest(layout.payload + job.entry.name)]
+    payload = DeleteRangeRequest(layout.payload + job.entry.name)
+    return [payload, *_deleting_rest(layout, job, outcome, lease)]
+
+
+def _deleting_rest(layout: Layout, job: Stored, outcome: Delete, lease: int) -> list[Operation]:
+    operations: list[Operation] = []
     if job.entry.has_record:
         operations.append(DeleteRangeRequest(layout.record + job.entry.name))
     if outcome.keep:
@@ -316,15 +353,25 @@ class Ending(NamedTuple):
 
 def ending(layout: Layout, owner: bytes, jobs: Sequence[Held], known_at: int) -> Ending:
     """It fails if one of the owner's jobs has been ended or removed by someone else since the
-    revision `known_at`, or if a job that frees its ID has an unknown successor.
+    revision `known_at`, if a job that frees its ID has an unknown successor, or if a payload has
+    been put into a span that it deletes.
     """
-    marks = op.get(layout.ended + owner + b":", prefix=True)
+    marks = RangeRequest(layout.ended + owner + b":", layout.ended + owner + b";")
     when, otherwise = [unchanged_since(marks.key, marks.range_end, known_at)], [marks]
     then: list[Operation] = []
     by_run: dict[Run, list[Held]] = {}
     for held in jobs:
-        then += _applying_outcome(layout, held)
         by_run.setdefault(held.run, []).append(held)
+    # The payloads go first, so that a span cannot take one with it that an `on_done` puts.
+    for run, leaving in by_run.items():
+        deleted = [held.job.entry for held in leaving if isinstance(held.outcome, Delete)]
+        if run.span and len(deleted) == len(run.value.entries):
+            when.append(unchanged_since(*run.span, run.revision))
+            then.append(DeleteRangeRequest(*run.span))
+        else:
+            then += (DeleteRangeRequest(layout.payload + entry.name) for entry in deleted)
+    for held in jobs:
+        then += _applying_outcome(layout, held)
         if _frees_id(held):
             when.append(has_successor(layout, held.job.entry.id, held.successor))
             otherwise.append(op.get(layout.next + held.job.entry.id))
@@ -336,11 +383,13 @@ def ending(layout: Layout, owner: bytes, jobs: Sequence[Held], known_at: int) ->
 
 
 def learn(jobs: Sequence[Held], responses: Iterable[object]) -> tuple[Sequence[KeyValue], bool]:
-    """After `ending` has failed, update the jobs' successors. Return the owner's `ended:` keys, and
-    whether a successor has changed.
+    """After `ending` has failed, update the jobs' successors, and forget their spans. Return the
+    owner's `ended:` keys, and whether the jobs would now be ended differently.
     """
     marks, *successors = pages_in(responses)
-    has_changed = False
+    has_changed = any(held.run.span for held in jobs)
+    for held in jobs:
+        held.run.span = None
     for held, page in zip(filter(_frees_id, jobs), successors, strict=True):
         successor = decode_entry(page.kvs[0].value) if page.kvs else None
         has_changed |= successor != held.successor
@@ -358,7 +407,7 @@ def _applying_outcome(layout: Layout, held: Held) -> list[Operation]:
     if isinstance(outcome, Move):
         operations = moving(layout, outcome)
     else:
-        operations = deleting(layout, held.job, outcome, held.lease)
+        operations = _deleting_rest(layout, held.job, outcome, held.lease)
         operations += (_with_free_id(layout, held, each) for each in outcome.operations)
     if entry.is_named:
         operations.append(DeleteRangeRequest(layout.running + entry.id))
