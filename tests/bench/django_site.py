@@ -12,10 +12,10 @@ if __name__ == "__main__":
     import django
 
     django.setup()
-    from tests.bench.django_tasks import report
+    from tests.bench.django_tasks import enqueue
 
-    report.enqueue()
+    enqueue()
     started = time.perf_counter()
     for _ in range(int(sys.argv[1]) - 1):
-        report.enqueue()
+        enqueue()
     print(time.perf_counter() - started)

@@ -52,6 +52,13 @@ def start_postgresql(rig: Rig) -> int:
     return port
 
 
+def start_redis(rig: Rig) -> int:
+    port, durable = free_port(), ["--appendonly", "yes", "--appendfsync", "always"]
+    program = os.environ.get("REDIS_SERVER", "redis-server")
+    _serve(rig, [program, "--bind", "127.0.0.1", "--port", port, "--dir", rig.directory, *durable])
+    return port
+
+
 @asynccontextmanager
 async def _esker(rig: Rig, members: int) -> AsyncIterator[JobQueue]:
     cluster = await asyncio.to_thread(rig.cluster, size=members)
@@ -98,10 +105,7 @@ async def _arq(rig: Rig, _members: int) -> AsyncIterator[JobQueue]:
     from arq import Worker, create_pool, func
     from arq.connections import RedisSettings
 
-    port, durable = free_port(), ["--appendonly", "yes", "--appendfsync", "always"]
-    program = os.environ.get("REDIS_SERVER", "redis-server")
-    _serve(rig, [program, "--bind", "127.0.0.1", "--port", port, "--dir", rig.directory, *durable])
-    pool = await create_pool(RedisSettings("127.0.0.1", port))
+    pool = await create_pool(RedisSettings("127.0.0.1", start_redis(rig)))
 
     async def work(handler: Handler, concurrency: int) -> None:
         options = {"poll_delay": 0.01, "keep_result": 0, "handle_signals": False}

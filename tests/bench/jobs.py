@@ -13,11 +13,12 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial, wraps
+from pathlib import Path
 from statistics import median
 
 import esker
 from esker.client.probes import read_page
-from tests.bench.job_queues import OPEN, PAYLOAD, JobQueue, start_postgresql, working
+from tests.bench.job_queues import OPEN, PAYLOAD, JobQueue, start_postgresql, start_redis, working
 from tests.bench.rig import Rig, megabytes, row
 
 JOBS_PER_SLOT, JOBS_MIN = 250, 1000
@@ -98,8 +99,8 @@ async def latency(rig: Rig, _size: int) -> None:
     rig.figures["median, ms"] = median(waits) * 1e3
 
 
-@row("jobs: done in a queue of {:,}, 32 at a time", 100_000, rival="")
-@row("jobs: done after {:,} were delayed, 32 at a time", 10_000, rival="", delay=1)
+@row("jobs: done in a queue of {:,}, 32 at a time", 100_000, 100_000, rival="")
+@row("jobs: done after {:,} were delayed, 32 at a time", 100_000, 100_000, rival="", delay=1)
 @in_asyncio
 async def long_queue(rig: Rig, length: int, delay: float = 0) -> None:
     member = (await asyncio.to_thread(rig.cluster, size=1))[0]
@@ -140,39 +141,58 @@ async def idle_workers(rig: Rig, workers: int) -> None:
 
 
 @row("jobs: {:,} Django tasks", 1000, 1000, rival="django-tasks-db")
+@row("jobs: {:,} Django tasks, in four children", 1000, 1000, rival="Celery")
 def django(rig: Rig, tasks: int) -> None:
     """One process enqueues them, and then one worker with its default settings runs them."""
     settings: dict[str, object]
+    manage = [sys.executable, "-m", "django"]
     if rig.side == "esker":
         options = {"DIRECTORY": str(rig.directory / "kv")}
         backend = {"BACKEND": "esker.django.TaskBackend", "OPTIONS": options}
-        settings, command = {"INSTALLED_APPS": ["django_tasks", "esker.django"]}, "esker_worker"
+        settings = {
+            "INSTALLED_APPS": ["django_tasks", "esker.django"],
+            "TASKS": {"default": backend},
+        }
+        worker = [*manage, "esker_worker"]
+    elif rig.side == "Celery":
+        settings = {"REDIS_URL": f"redis://127.0.0.1:{start_redis(rig)}"}
+        worker = [sys.executable, "-m", "celery", "-A", "tests.bench.django_tasks", "worker", "-c4"]
     else:
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"}
         database |= {"USER": "postgres", "HOST": "127.0.0.1", "PORT": start_postgresql(rig)}
         database |= {"CONN_MAX_AGE": None}
-        backend, command = {"BACKEND": "django_tasks_db.DatabaseBackend"}, "db_worker"
         settings = {
             "INSTALLED_APPS": ["django_tasks", "django_tasks_db"],
             "DATABASES": {"default": database},
+            "TASKS": {"default": {"BACKEND": "django_tasks_db.DatabaseBackend"}},
         }
+        worker = [*manage, "db_worker"]
     reports, report = os.pipe()
     variables = {
         **os.environ,
         "DJANGO_SETTINGS_MODULE": "tests.bench.django_site",
-        "SETTINGS": json.dumps(settings | {"TASKS": {"default": backend}}),
+        "SETTINGS": json.dumps(settings),
         "REPORT_FD": str(report),
     }
     start = partial(subprocess.Popen, env=variables, pass_fds=[report], stdout=subprocess.DEVNULL)
-    manage = [sys.executable, "-m", "django"]
-    assert rig.side == "esker" or start([*manage, "migrate"]).wait() == 0
+    assert "DATABASES" not in settings or start([*manage, "migrate"]).wait() == 0
     enqueue = [sys.executable, "-m", "tests.bench.django_site", str(tasks)]
     seconds = float(subprocess.check_output(enqueue, env=variables))
     rig.figures["enqueue, µs"] = seconds / (tasks - 1) * 1e6
-    rig.callback(rig.enter_context(start([*manage, command])).terminate)
+    process = rig.enter_context(start(worker))
+    rig.callback(process.terminate)
     os.close(report)
     with open(reports, "rb") as done:
         done.read(1)
         started = time.perf_counter()
         assert len(done.read(tasks - 1)) == tasks - 1
         rig.figures["run, µs"] = (time.perf_counter() - started) / (tasks - 1) * 1e6
+    rig.figures["the worker's memory, MB"] = proportional_megabytes(process.pid)
+
+
+def proportional_megabytes(pid: int) -> float:
+    """The memory of a process and its descendants, with each shared page counted once."""
+    process = Path(f"/proc/{pid}")
+    own = int(re.findall(r"(?m)^Pss:\s*(\d+)", (process / "smaps_rollup").read_text())[0]) / 1e3
+    children = (process / f"task/{pid}/children").read_text().split()
+    return own + sum(proportional_megabytes(int(child)) for child in children)

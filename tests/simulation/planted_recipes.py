@@ -59,9 +59,9 @@ _RECIPES = (
 
 _QUEUE = (
     bug(
-        "claim-too-wide",
-        "a claim deletes a job that was put between its jobs after they were listed",
-        ("client.recipes.queues.transactions:claiming", "[none_newer, *exist]", "exist"),
+        "claim-shared",
+        "a job is claimed although another consumer has claimed it since it was listed",
+        ("client.recipes.queues.transactions:claiming", "when=when", "when=when[:1]"),
     ),
     bug(
         "job-early",

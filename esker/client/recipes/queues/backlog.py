@@ -53,7 +53,6 @@ class Backlog:
         self._layout, self._draw = layout, draw
         self._entries: dict[bytes, set[Entry]] = {READY: set(), LATER: set(), LOST: set()}
         self._limits = [_Limit(b"")]
-        self._is_ready_whole = False
         self._sections: set[bytes] = set()
         self._ready_end = self._window_end = end_of(layout.lists + READY)
         self._spread = _SPREAD_MIN
@@ -95,10 +94,9 @@ class Backlog:
 
     def _update_window(self, read: RangeRequest, page: RangeResponse, ready: list[Entry]) -> None:
         prefix = self._layout.lists + READY
-        self._is_ready_whole = not page.more and read.range_end == self._ready_end
         if not page.more:
             self._window_end = self._ready_end
-            if not self._is_ready_whole:
+            if read.range_end != self._ready_end:
                 self._limits.append(_Limit(read.range_end[len(prefix) :]))
         elif ready:
             self._limits.append(_Limit(ready[-1].place))
@@ -109,7 +107,7 @@ class Backlog:
         """Call this if the listing is out of date."""
         for entries in self._entries.values():
             entries.clear()
-        self._limits, self._is_ready_whole = [_Limit(b"")], False
+        self._limits = [_Limit(b"")]
 
     def follow(self, events: Iterable[Event], now: int) -> None:
         """Take in whole revisions, from a watch that has begun no later than the listing."""
@@ -119,9 +117,8 @@ class Backlog:
                 continue
             entry, self.revision = self._layout.entry_at(pair.key), pair.mod_revision
             entries = self._entries[entry.list]
-            # Adding to a partial list would leave a gap, and a claim would delete the jobs in it.
-            can_follow = self._is_ready_whole if entry.list == READY else entry.list == LATER
-            if not can_follow or len(entries) > _PAGE_JOBS_MAX:
+            # Only the first suspects are listed, so the next may be unknown.
+            if entry.list == LOST or len(entries) > _PAGE_JOBS_MAX:
                 self.forget()
             elif kind is not EventType.PUT:
                 entries.discard(entry)
