@@ -61,7 +61,7 @@ _QUEUE = (
     bug(
         "claim-shared",
         "a job is claimed although another consumer has claimed it since it was listed",
-        ("client.recipes.queues.transactions:claiming", "when=when", "when=when[:1]"),
+        ("client.recipes.queues.transactions:claiming", "none_newer, *exist", "none_newer"),
     ),
     bug(
         "job-early",

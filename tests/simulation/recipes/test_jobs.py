@@ -69,6 +69,55 @@ def test_a_claim_spares_a_job_that_its_own_transaction_puts() -> None:
     with_client(scenario)
 
 
+@pytest.mark.parametrize("moment", ["after the listing", "after the claim"])
+def test_a_job_from_a_slow_clock_survives_among_its_neighbors(moment: str) -> None:
+    """Its keys lie in the ranges with which a batch is claimed, read and deleted."""
+
+    async def scenario(_cluster: SimCluster, kv: Client) -> None:
+        jobs, done, everyone = kv.queue("q"), [], asyncio.Barrier(2)
+
+        async def take(meanwhile: Callable[[], Awaitable[None]] | None = None) -> None:
+            async with jobs.take() as job:
+                done.append(job.value)
+                await (meanwhile() if meanwhile else asyncio.sleep(0))
+
+        async def put_late() -> None:
+            if not await everyone.wait():
+                await kv.txn(then=[late])
+            await everyone.wait()
+
+        first, a, late, b = (jobs.put_op(value) for value in ("first", "a", "late", "b"))
+        await kv.txn(then=[first, a, b])
+        await take()
+        if moment == "after the listing":
+            await kv.txn(then=[late])
+        await asyncio.gather(
+            *(take(put_late if moment == "after the claim" else None) for _ in "ab")
+        )
+        await take()
+        assert sorted(done) == [b"a", b"b", b"first", b"late"]
+
+    with_client(scenario)
+
+
+def test_a_claim_reads_again_if_it_gets_the_payload_of_another_job() -> None:
+    async def scenario(_cluster: SimCluster, kv: Client) -> None:
+        jobs, done = kv.queue("q"), []
+
+        async def take() -> None:
+            async with jobs.take() as job:
+                done.append(job.value)
+
+        a, running, b = map(jobs.put_op, ("a", "running", "b"))
+        await kv.txn(then=[running])
+        async with jobs.take() as job:
+            await kv.txn(then=[a, b])
+            await asyncio.gather(take(), take())
+            assert done == [b"a", b"b"] and await jobs.get(job.id) == job.info
+
+    with_client(scenario)
+
+
 def test_closing_at_any_moment_of_a_claim_costs_no_attempt() -> None:
     async def scenario(_cluster: SimCluster, kv: Client) -> None:
         await kv.queue("q").put("")

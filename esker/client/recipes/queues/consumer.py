@@ -392,6 +392,7 @@ class Consumer:
         layout = self._layout
         await recovery.lease_results(own.kv, self._expiry, step.ending)
         ending = transactions.ending(layout, own.owner, step.ending, own.known_at)
+        # The claim comes first, so that it cannot delete a job that an `on_done` puts.
         then: list[Operation] = []
         if run:
             then.append(transactions.claiming(layout, run, step.listed_at))

@@ -216,21 +216,23 @@ def loaded(entries: Iterable[Entry], pages: Iterator[RangeResponse]) -> list[Sto
 def claiming(layout: Layout, run: Run, listed_at: int) -> TxnRequest:
     """Claim and read the jobs, which were listed at a revision.
 
-    This fails if one of them is gone, or if a ready job has been put ahead of one since.
+    This fails if one of them is gone, or if a ready job has been put among them or ahead of them
+    since. So ready ones are still neighbors, and one operation can delete their entries.
     """
     entries, ready = run.value.entries, layout.lists + READY
-    when = [unchanged_since(ready, ready + entries[-1].place, listed_at)]
+    keys, span = [layout.key_of(entry) for entry in entries], _likely_span(layout, entries)
+    exist = [Compare(CompareResult.GREATER, CompareTarget.CREATE, key) for key in keys]
+    none_newer = unchanged_since(ready, ready + entries[-1].place, listed_at)
     writes: list[Operation] = [PutRequest(run.key, _encode(run.value))]
-    for entry in entries:
-        key = layout.key_of(entry)
-        when.append(Compare(CompareResult.GREATER, CompareTarget.CREATE, key))
-        writes.append(DeleteRangeRequest(key))
-        if entry.is_named:
-            writes.append(DeleteRangeRequest(layout.waiting + entry.id))
-            writes.append(PutRequest(layout.running + entry.id, run.name))
-    span = _likely_span(layout, entries)
+    if span and entries[0].list == READY:
+        writes.append(DeleteRangeRequest(keys[0], keys[-1] + b"\0"))
+    else:
+        writes += map(DeleteRangeRequest, keys)
+    for job_id in (entry.id for entry in entries if entry.is_named):
+        writes.append(DeleteRangeRequest(layout.waiting + job_id))
+        writes.append(PutRequest(layout.running + job_id, run.name))
     reads = [RangeRequest(*span, len(entries))] if span else loading(layout, entries)
-    return op.txn(when=when, then=nested([*writes, *reads]))
+    return op.txn(when=[none_newer, *exist], then=nested([*writes, *reads]))
 
 
 def _likely_span(layout: Layout, entries: Sequence[Entry]) -> tuple[bytes, bytes] | None:
