@@ -72,7 +72,7 @@ class TaskBackend(framework.BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> Any:
-        record = self._store().find(result_id)
+        record = self._store().find(str(result_id))
         if record is None:
             raise framework.TaskResultDoesNotExist(result_id)
         return record.result(self.alias)

@@ -252,10 +252,13 @@ def check_waiting_jobs(kv: BlockingClient) -> None:
         b"dead": ("dead", 1),
     }
     assert all("no such address" in job.error for job in mail.list() if job.attempts)
+    assert (mail.get("failed").state, mail.stats()[:4]) == ("delayed", (4, 2, 0, 1))
+    assert not kv.count("mail/payload:", prefix=True), "looking has converted a job"
     assert not mail.put("a duplicate", id="fresh")
     first, *others = (job[1:] for job in take_all(kv, "mail"))
     assert first == (b"urgent", 1)
     assert sorted(others) == [(b"fresh", 1), (b"retried", 3), (b"unnamed", 1)]
+    assert (mail.get("dead").time.year, mail.remove_dead(older_than=600)) == (2023, 0)
     for name, attempt in (("failed", 2), ("delayed", 1), ("dead", 1)):
         assert mail.retry(name)
         assert take_all(kv, "mail") == [(name, name.encode(), attempt)]

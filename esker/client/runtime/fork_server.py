@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import faulthandler
 import gc
+import logging
 import os
 import pickle
 import select
@@ -181,6 +182,7 @@ class _Server:
         for each in (self._control, self._wakeups, self._waker, *self._reports.values()):
             each.close()
         self._serve(calls, report)
+        logging.shutdown()
 
     def _reap(self) -> None:
         with suppress(ChildProcessError):

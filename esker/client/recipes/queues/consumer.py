@@ -174,9 +174,8 @@ class Consumer:
 
     def _deliver(self, handler: Handler, held: Held) -> None:
         assert self._own is not None
-        if handler.begin(
-            held, self._own.claim.part(held.run.key, held.run.revision, held.ended_key)
-        ):
+        part = self._own.claim.part(held.run.key, held.run.revision, held.ended_key)
+        if handler.begin(held, part):
             self._handlers[held] = handler
         else:
             self._planner.end(held)
@@ -373,13 +372,19 @@ class Consumer:
                 jobs = None
         if run:
             if jobs is None:
-                jobs, _ = await recovery.read_run(own.kv, self._layout, run.key)
+                jobs = await self._read_run(own, run)
             planner.claimed(step.claiming, jobs, seams.clock.monotonic())
         own.may_have_keys = had_keys or step.is_draining
         if rejection:
             self._handle_rejection(own, step.ending, rejection)
         elif result is not None and not result:
             self._handle_conflict(own, step.ending, result)
+
+    async def _read_run(self, own: _Registration, run: Run) -> list[Held]:
+        try:
+            return (await recovery.read_run(own.kv, self._layout, run.key))[0]
+        except Rejected as error:  # Its jobs would stay claimed, without a handler.
+            raise own.claim.lose(f"a claim could not be read: {error}") from error
 
     def _new_run(self, own: _Registration, entries: list[Entry]) -> Run:
         name = b"%b:%x:%d" % (own.owner, next(own.numbers), len(entries))

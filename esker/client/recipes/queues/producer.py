@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 
 from esker.client.errors import Compacted, OutcomeUnknown, RequestTooLarge
 from esker.client.keys import KeyClient
-from esker.client.op import Data, Operation, to_bytes
+from esker.client.op import Data, to_bytes
 from esker.client.recipes import batches
 from esker.client.recipes.batches import settle, waiting_in
 from esker.client.recipes.expiry import check_ttl
