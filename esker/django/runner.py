@@ -15,7 +15,7 @@ from typing import Any
 from asgiref.sync import async_to_sync
 from django.db import close_old_connections, reset_queries
 
-from esker.client import ChildFailed, JobInfo
+from esker.client import ChildFailed
 from esker.django import framework
 from esker.django.backend import TaskBackend
 from esker.django.records import Record, encode_result, storable
@@ -65,7 +65,7 @@ class Runner:
             error_type = f"{type(error).__module__}.{type(error).__qualname__}"
             return encode_result(None, (error_type, "".join(traceback.format_exception(error))))
 
-    def finish(self, record: Record, job: JobInfo, failure: ChildFailed | None) -> None:
+    def finish(self, record: Record, failure: ChildFailed | None) -> None:
         """Report an attempt whose outcome has been stored."""
         own, self._failure = self._failure, None
         error = own[1] if own and own[0] == record.id else failure
@@ -75,7 +75,7 @@ class Runner:
             if error is not None:
                 raise error  # Receivers expect a failure in `sys.exc_info`.
         except BaseException:
-            log.exception("attempt %d at %s %s has failed", len(job.history), record.task, job.id)
+            log.exception("an attempt at %s %s has failed", record.task, record.id)
             self._send_finished(record)
         else:
             self._send_finished(record)

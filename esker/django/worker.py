@@ -89,7 +89,7 @@ class Worker:
                 failure = error
             info = await job.end(failure)
             try:
-                await child.call(Runner.finish, Record.of(info, earlier), info, failure)
+                await child.call(Runner.finish, Record.of(info, earlier), failure)
             except ChildFailed as error:
                 log.error("cannot report the end of %s %s: %s", record.task, job.id, error)
 
