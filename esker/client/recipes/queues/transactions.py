@@ -48,8 +48,6 @@ _OPERATIONS_MAX = 40
 levels of this size, which leaves a few for the fences and the receipt.
 """
 _READ_BYTES_MAX, _WRITE_BYTES_MAX = 4 << 20, 256 << 10
-_RECORD_BYTES = 2000
-"""A guess at a record's size. A batch that turns out to be too large is split."""
 
 _encode = msgspec.msgpack.encode
 _decode_payload = msgspec.msgpack.Decoder(Payload).decode
@@ -334,11 +332,14 @@ def next_batch(jobs: Iterable[Held]) -> list[Held]:
 
 
 def _size_of(held: Held) -> int:
-    outcome = held.outcome
+    """Return roughly how many bytes a job's outcome writes, besides its keys."""
+    outcome, job = held.outcome, held.job
     if isinstance(outcome, Move):
-        return _RECORD_BYTES
+        return len(_encode(outcome.record))
     size = len(_encode(outcome.operations)) if outcome.operations else 0
-    return size + len(held.job.payload.value) + len(outcome.result) if outcome.keep else size
+    if outcome.keep:
+        size += len(job.payload.value) + len(outcome.result) + len(_encode(job.record))
+    return size
 
 
 class Ending(NamedTuple):
