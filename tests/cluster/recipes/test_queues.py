@@ -5,6 +5,7 @@ import time
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 
 from esker import client
@@ -634,3 +635,20 @@ def test_an_exception_that_is_false_is_a_failure(blocking):
         raise Invalid
     jobs.work(handle, retry_after=0)
     assert [name.rpartition(".")[2] for name in errors] == ["Invalid"] * 2
+
+
+async def test_old_jobs_that_the_baseline_lacks_are_converted(kv):
+    """Release 0.4 left an empty job behind to pass its ID on to a large successor."""
+
+    def place(form, job_id):
+        return b"64%016x%b:%b" % (time.time_ns(), form, job_id)
+
+    jobs, large, encode = kv.queue("q"), bytes(900_000), msgspec.msgpack.encode
+    for job_id, record in ((b"x", {"value": b"", "has_ended": True}), (b"y", {"value": large})):
+        await kv.put(b"q/id:" + job_id, "")
+        await kv.put(b"q/ready:" + place(b"r", job_id), encode(record | {"is_named": True}))
+        await kv.put(b"q/then:" + job_id, encode([[place(b"n", job_id), large + job_id], 0]))
+    await kv.put(b"q/ready:" + place(b"a", b"unwanted"), "")
+    assert await jobs.remove("unwanted") and await kv.count("q/ready:", prefix=True) == 2
+    assert await drain(jobs) == [large + b"x", large, large + b"y"]
+    await until_no_keys(kv)
