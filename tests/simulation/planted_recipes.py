@@ -87,8 +87,8 @@ _QUEUE = (
         "a claimed job still counts as waiting, so a put under its ID is refused",
         (
             "client.recipes.queues.transactions:claiming",
-            "DeleteRangeRequest(layout.waiting + entry.id)",
-            "RangeRequest(key)",
+            "DeleteRangeRequest(layout.waiting + job_id)",
+            "RangeRequest(run.key)",
         ),
     ),
     bug(
