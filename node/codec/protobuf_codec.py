@@ -148,10 +148,8 @@ def _encode_events(events: list[StoredEvent]) -> bytes:
 
 
 def _pair_field(number: int, event: StoredEvent) -> bytes:
-    row = event.row
-    pair = (encode_put(event.key, b"", 0, event.revision, 0, 0) if row is None else row)[
-        HEAD_BYTES:
-    ]
+    row = event.row or encode_put(event.key, b"", 0, event.revision, 0, 0)
+    pair = row[HEAD_BYTES:]
     return _tag(number, len(pair)) + pair
 
 
