@@ -3,6 +3,8 @@
 ARG BASE_IMAGE=python:3.14-slim
 
 FROM ${BASE_IMAGE} AS packages
+# With 1, the build takes a third of the time, and a member a tenth more CPU.
+ARG ESKER_COMPILE=pgo
 # Debian's own Python has its headers in a separate package.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev \
     $([ "$(command -v python3)" != /usr/bin/python3 ] || echo python3-dev)
@@ -14,7 +16,7 @@ COPY raft raft
 COPY mvcc mvcc
 COPY node node
 RUN python3 -m venv /opt/build \
-    && ESKER_COMPILE=1 /opt/build/bin/pip wheel --no-deps --wheel-dir /wheel .
+    && /opt/build/bin/pip wheel --no-deps --wheel-dir /wheel .
 # Some of the dependencies' extensions are nine tenths debugging information.
 RUN python3 -m venv /opt/esker \
     && /opt/esker/bin/pip install --no-cache-dir -c constraints.txt "$(echo /wheel/*.whl)[s3]" \

@@ -93,7 +93,7 @@ site: $(READY) ## build the documentation in build/site and check its links
 
 dist: $(READY) ## build and check the wheels and sdists of esker and esker-client in build/dist
 	rm -rf build/dist
-	ESKER_COMPILE=1 $(BIN)/python -m build --outdir build/dist
+	ESKER_COMPILE=pgo $(BIN)/python -m build --outdir build/dist
 	$(BIN)/python -m build --outdir build/dist esker-client
 	$(BIN)/twine check --strict build/dist/*
 

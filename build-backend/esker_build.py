@@ -3,7 +3,8 @@
 Only a wheel is compiled, never an editable install. `ESKER_COMPILE` selects the build:
 
     unset   compile if this machine can build C extensions, and otherwise stay pure Python
-    1       compile, or fail. Releases and the image use this.
+    1       compile, or fail
+    pgo     the same, guided by a profile of `training.py`. Releases and the image use this.
     0       stay pure Python
 
 Run as a script, it only checks that mypyc accepts the modules, which needs no C compiler.
@@ -35,6 +36,12 @@ from setuptools.command.build_ext import build_ext
 PURE_ADVICE = "To install esker as pure Python, which is slower, set ESKER_COMPILE=0."
 JOBS = min(8, os.cpu_count() or 1)
 """Each compiler process takes up to 200 MB, and a container sees all the cores of its host."""
+_COUNTING = "-fprofile-generate", "-fprofile-update=prefer-atomic"
+_GUIDED = (
+    *("-fprofile-use", "-fprofile-correction", "-fprofile-partial-training"),
+    *("-Wno-missing-profile", f"-flto={JOBS}"),
+)
+"""Without partial training, the code that the load has missed would be optimized for size."""
 
 
 def get_requires_for_build_wheel(config_settings: object = None) -> list[str]:
@@ -80,14 +87,14 @@ def _add_to_wheel(wheel: Path, name: str, content: bytes) -> None:
 def should_compile() -> bool:
     """Exits if ESKER_COMPILE is invalid or cannot be met."""
     setting = os.environ.get("ESKER_COMPILE", "")
-    if setting not in ("", "0", "1"):
-        raise SystemExit(f"ESKER_COMPILE must be 0, 1 or unset, not {setting!r}.")
+    if setting not in ("", "0", "1", "pgo"):
+        raise SystemExit(f"ESKER_COMPILE must be 0, 1, pgo or unset, not {setting!r}.")
     if setting == "0":
         return False
     problem = _compiler_problem()
-    if problem and setting == "1":
+    if problem and setting:
         raise SystemExit(
-            f"ESKER_COMPILE=1 needs a C compiler and Python's headers: {problem}\n"
+            f"ESKER_COMPILE={setting} needs a C compiler and Python's headers: {problem}\n"
             f"On Debian, install gcc, libc6-dev and python3-dev. {PURE_ADVICE}"
         )
     if problem:
@@ -164,10 +171,30 @@ class BuildExtensions(build_ext):
         self.compiler.compile = compile_in_parallel
         self.parallel = JOBS
         try:
-            super().build_extensions()
+            if os.environ.get("ESKER_COMPILE") == "pgo":
+                self._build_with(*_COUNTING)
+                self._train()
+                self._build_with(*_GUIDED)
+            else:
+                self._build_with()
         except Exception:
             print(PURE_ADVICE, file=sys.stderr)
             raise
+
+    def _build_with(self, *flags: str) -> None:
+        usual = [(each, each.extra_compile_args, each.extra_link_args) for each in self.extensions]
+        for each, compiling, linking in usual:
+            each.extra_compile_args, each.extra_link_args = [*compiling, *flags], [*linking, *flags]
+        self.force = True
+        super().build_extensions()
+        for each, compiling, linking in usual:
+            each.extra_compile_args, each.extra_link_args = compiling, linking
+
+    def _train(self) -> None:
+        paths = filter(None, [os.path.abspath(self.build_lib), os.environ.get("PYTHONPATH")])
+        settings = {"PYTHONPATH": os.pathsep.join(paths), "PYTHONDONTWRITEBYTECODE": "1"}
+        script = Path(__file__).with_name("training.py")
+        subprocess.run([sys.executable, script], env=os.environ | settings, check=True)
 
 
 def _read_list(path: Path) -> list[str]:
