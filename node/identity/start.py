@@ -23,7 +23,7 @@ from esker.node.config.validate import bootstrap_errors
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity import birth
 from esker.node.identity.advice import Advice, advise, finding_of, name_of
-from esker.node.identity.alone import AloneNote
+from esker.node.identity.alone import RENEW_SECONDS, AloneNote
 from esker.node.identity.decide import Action, Decision, Row, decide
 from esker.node.identity.description import Order, State
 from esker.node.identity.directory import DataDirectory, Loaded, gone_advice
@@ -100,6 +100,7 @@ class Start:
         self._ports, self._source = ports, source
         self._report, self._draw, self._salvage = report, draw, salvage
         self._clock_revision, self._alone = clock_revision, alone
+        self._lone_origin = 0
         self._now = asyncio.get_running_loop().time
         self._switch = birth.Switch(directory)
         self._offered: tuple[int, int] | None = None
@@ -266,10 +267,17 @@ class Start:
 
     # -- while it runs, and afterwards
 
-    def note_members(self, members: Members) -> None:
+    def note_members(self, members: Members, own: int) -> None:
         """Call at the start, and with each change, before a new member can learn of it."""
-        is_alone = self.flags.listens and len(members.list()) == 1
-        self._alone.write(members.origin if is_alone else 0)
+        is_alone = self.flags.listens and [each.ID for each in members.list()] == [own]
+        self._lone_origin = members.origin if is_alone else 0
+        self._alone.write(self._lone_origin)
+
+    async def renew_note(self) -> None:
+        """Return once the member has peers."""
+        while self._lone_origin:
+            self._alone.write(self._lone_origin)
+            await asyncio.sleep(RENEW_SECONDS)
 
     def running_flags(self) -> Flags:
         """Like `flags`, but with the peers that the cluster spec has by now."""

@@ -140,8 +140,8 @@ class Builder:
         config, seams, shutdown, start = self._config, self._seams, self._shutdown, self.start
         opened, replica = loaded
         identity, members = opened.identity, replica.applier.members
-        start.note_members(members)
-        members.observe(partial(start.note_members, members))
+        start.note_members(members, identity.member_id)
+        members.observe(partial(start.note_members, members, identity.member_id))
         step_down = StepDown(config, shutdown)
         is_serving = asyncio.Event()
 
@@ -224,6 +224,7 @@ class Builder:
             step_down=step_down,
             publish=partial(publish, config, parts.consensus, replica, new_origin=self._draw),
             tasks=(
+                start.renew_note,
                 partial(seams.guard_files, config, opened, shutdown.fail),
                 partial(seams.record_times, parts.revision_times),
             ),

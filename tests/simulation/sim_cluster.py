@@ -17,6 +17,7 @@ from esker.mvcc.watch.watcher import Limits
 from esker.node.apply.members import Members
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
+from esker.node.identity.alone import VALID_SECONDS
 from esker.node.identity.description import Urls
 from esker.node.identity.start import Memory, Restart
 from esker.node.member.client_port import ClientPort, new_client_port
@@ -133,8 +134,15 @@ class _NoPort:
 
 
 class _AloneNote:
-    def __init__(self, notes: dict[Urls, int], urls: Urls) -> None:
-        self.read, self.write = partial(notes.get, urls, 0), partial(notes.__setitem__, urls)
+    def __init__(self, notes: dict[Urls, tuple[int, float]], urls: Urls) -> None:
+        self._notes, self._urls, self._now = notes, urls, asyncio.get_running_loop().time
+
+    def read(self) -> int:
+        origin, written = self._notes.get(self._urls, (0, 0))
+        return origin if self._now() < written + VALID_SECONDS else 0
+
+    def write(self, origin: int) -> None:
+        self._notes[self._urls] = origin, self._now()
 
 
 class SimMember:
@@ -452,7 +460,7 @@ class SimCluster:
         self.commit_seconds: Callable[[], float] = lambda: 0.005
         self.clock_revision: Callable[[], int] = lambda: 10**12 + int(50_000 * loop.time())
         self.watch_limits: Limits = random.choice((Limits(), _SMALL_LIMITS, _SMALL_LIMITS))
-        self.alone_notes: dict[str, dict[Urls, int]] = {}
+        self.alone_notes: dict[str, dict[Urls, tuple[int, float]]] = {}
         self.members: dict[str, SimMember] = {}
         self.specs: dict[str, object] = {}
         """The cluster spec by host. The key "" is for those without one of their own."""

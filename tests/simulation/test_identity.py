@@ -8,6 +8,7 @@ import re
 import pytest
 
 from esker.node.apply.members import first_members, new_cluster_id
+from esker.node.identity.alone import VALID_SECONDS
 from esker.node.identity.decide import LISTEN_SECONDS, Row
 from esker.protocol.messages import Member
 from tests.docs.pages import ROOT
@@ -444,7 +445,7 @@ async def test_a_copy_from_before_the_growth_waits_for_a_quorum(site: Site) -> N
 
 
 @pytest.mark.parametrize("files", ["copied", "restored"])
-@pytest.mark.parametrize("since", ["nothing", "reboot", "growth"])
+@pytest.mark.parametrize("since", ["nothing", "a pause", "reboot", "growth", "removal"])
 @scenario
 async def test_a_lone_member_listens_unless_its_machine_knows_better(
     site: Site, since: str, files: str
@@ -452,11 +453,15 @@ async def test_a_lone_member_listens_unless_its_machine_knows_better(
     await site.found("m1")
     snapshot = await site.snapshot()
     member, alone = site["m1"], site["m1"].copy_volume()
-    if since == "growth":
+    await asyncio.sleep(2 * VALID_SECONDS)
+    if since in ("growth", "removal"):
         await site.grow("m1", "m2")
+        if since == "removal":
+            await site.remove("m1 m2", member.parts.consensus.member_id)
         await site.kill("m2")
     member.crash(power=since == "reboot")
     await until(lambda: member.down)
+    await asyncio.sleep(VALID_SECONDS if since == "a pause" else 0)
     member.volume = alone
     if files == "restored":
         await site.restore(snapshot, "m1")
