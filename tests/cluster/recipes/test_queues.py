@@ -448,9 +448,11 @@ async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member):
         while await kv.count("q/idle:", prefix=True) < 12:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         before = (await kv.call(rpcs.STATUS)).raftIndex
-        for number in range(1, 6):
+        for _ in range(5):
             await jobs.put("short")
-            await eventually(lambda number=number: len(started) == number)
+            # A job that arrives while the head is still busy would wake a second consumer.
+            while await jobs.count():  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
         assert (await kv.call(rpcs.STATUS)).raftIndex - before < 5 * 8
         await asyncio.gather(*(jobs.put("long") for _ in range(12)))
         await eventually(lambda: len(started) == 17)
