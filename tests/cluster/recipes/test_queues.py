@@ -434,12 +434,14 @@ async def test_a_job_that_has_lost_its_worker_can_wait_for_another(kv, member, m
         assert (outer.value, inner.value) == (b"outer", b"inner")
 
 
-async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member):
+async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member, monkeypatch):
     async def handle(job):
         started.append(job)
         if job.value == b"long":
             await forever()
 
+    # A poll that happens to see a job would try to claim it too.
+    monkeypatch.setattr("esker.client.recipes.queues.planner._POLL_SECONDS", 600)
     started, jobs = [], kv.queue("q")
     async with AsyncExitStack() as stack:
         for _ in range(12):
@@ -447,15 +449,17 @@ async def test_a_job_wakes_one_idle_consumer_and_a_burst_all(kv, member):
             stack.callback(asyncio.create_task(own.queue("q").work(handle, drain=0)).cancel)
         while await kv.count("q/idle:", prefix=True) < 12:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
-        before = (await kv.call(rpcs.STATUS)).raftIndex
-        for _ in range(5):
+        indexes = []
+        for _ in range(6):
             await jobs.put("short")
             # A job that arrives while the head is still busy would wake a second consumer.
             while await jobs.count():  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
-        assert (await kv.call(rpcs.STATUS)).raftIndex - before < 5 * 8
+                await asyncio.sleep(0.1)
+            indexes.append((await kv.call(rpcs.STATUS)).raftIndex)
+        # At first, consumers that have just been overtaken may still take themselves for the head.
+        assert indexes[-1] - indexes[0] < 5 * 8
         await asyncio.gather(*(jobs.put("long") for _ in range(12)))
-        await eventually(lambda: len(started) == 17)
+        await eventually(lambda: len(started) == 18)
 
 
 async def test_producers_stop_while_the_backlog_can_be_worked_off(new_cluster, server):
