@@ -3,7 +3,7 @@
 ARG BASE_IMAGE=python:3.14-slim
 
 FROM ${BASE_IMAGE} AS packages
-# With 1, the build takes a third of the time, and a member a tenth more CPU.
+# ESKER_COMPILE=1 builds in a third of the time, but a member then uses a tenth more CPU time.
 ARG ESKER_COMPILE=pgo
 # Debian's own Python has its headers in a separate package.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev \

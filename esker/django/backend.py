@@ -39,8 +39,9 @@ class TaskBackend(framework.BaseTaskBackend):
     def validate_task(self, task: Any) -> None:
         super().validate_task(task)
         limit = getattr(task, "time_limit", None)
-        if limit is not None and not (isinstance(limit, int | float) and limit > 0):
-            raise ValueError(f"`time_limit` must be a positive number of seconds, not {limit!r}")
+        if limit is not None and not (isinstance(limit, int | float) and limit >= 0):
+            problem = f"must be a number of seconds, or 0 for no limit, not {limit!r}"
+            raise ValueError(f"the `time_limit` of {task.module_path} {problem}")
 
     def _store(self) -> Store:
         return Store(client_of(self.config), self.alias, self.config, self.queues)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from inspect import iscoroutinefunction
+from math import inf
 from types import FrameType
 from typing import Any
 
@@ -46,7 +47,8 @@ class Runner:
             close_old_connections()
 
     def time_limit_of(self, path: str) -> float | None:
-        return getattr(framework.import_task(path), "time_limit", None)
+        limit = getattr(framework.import_task(path), "time_limit", None)
+        return inf if limit == 0 else limit
 
     def run(self, record: Record) -> str:
         """Make an attempt, and return the job's result."""

@@ -23,7 +23,7 @@ def show_queues(rows: Sequence[QueueRow]) -> None:
 def show_jobs(rows: Sequence[JobRow], *, is_long: bool) -> None:
     titles = ("ID", "STATE", "PRIORITY", "TIME", "ATTEMPTS", "WORKER", "ERROR")
     cells = [
-        (row.id, row.state, row.priority, row.time, row.attempts, row.worker, _last_line(row.error))
+        (row.id, row.state, row.priority, row.time, row.attempts, row.worker, summary_of(row.error))
         for row in rows
     ]
     _show("jobs", rows, titles, cells, map(_details, rows) if is_long else ())
@@ -52,8 +52,11 @@ def _value(claim: ClaimRow) -> str:
     return claim.value.decode(errors="backslashreplace")[:_CELL_CHARACTERS_MAX]
 
 
-def _last_line(error: str) -> str:
-    return error.rpartition("\n")[2][:_CELL_CHARACTERS_MAX]
+def summary_of(error: str) -> str:
+    """Return the line of a traceback that names the last exception, or else the last line."""
+    _, header, frames = error.rpartition("Traceback (most recent call last):\n")
+    named = [line for line in frames.split("\n") if header and not line.startswith(" ")]
+    return (named[0] if named else error.rpartition("\n")[2])[:_CELL_CHARACTERS_MAX]
 
 
 def _details(row: JobRow) -> list[str]:

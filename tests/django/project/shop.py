@@ -70,7 +70,7 @@ async def hang():
         note("cleaned up")
 
 
-@task(time_limit=600)
+@task(time_limit=0)
 def be_patient():
     time.sleep(600)
 

@@ -13,6 +13,7 @@ from esker.ctl.output import (
     render_table,
 )
 from esker.ctl.parsing import Command, plain_booleans
+from esker.ctl.views.inventory import summary_of
 from esker.objects.quoting import quoted
 
 QUOTED = [
@@ -144,3 +145,15 @@ def test_precedence_of_flags_and_variables(
         monkeypatch.setenv(name, text)
     probe.main(arguments, standalone_mode=False)
     assert capsys.readouterr().out == printed + "\n"
+
+
+@pytest.mark.parametrize(
+    ("error", "summary"),
+    [
+        ("its worker has died", "its worker has died"),
+        ("{0}KeyError: 1\n\nDuring handling:\n\n{0}ValueError: a\nb", "ValueError: a"),
+        ("{0}TimeLimitExceeded\nThe task was waiting here:\n  File x", "TimeLimitExceeded"),
+    ],
+)
+def test_a_jobs_error_is_summarized_by_its_exception(error: str, summary: str) -> None:
+    assert summary_of(error.format("Traceback (most recent call last):\n  File x\n")) == summary

@@ -6,8 +6,9 @@ import asyncio
 import logging
 import signal
 from argparse import ArgumentParser
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 from django.core.cache import caches
@@ -71,7 +72,10 @@ class Command(BaseCommand):
     ) -> None:
         terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
         running = asyncio.create_task(worker.run(queues, **terms))
-        _cancel_on_signals(running)
+        stopping = (
+            f"Stopping. Tasks get {options['drain']:g} s to finish, or until a second Ctrl-C."
+        )
+        _cancel_on_signals(running, partial(self._say, stopping))
         self._say(greeting)
         with suppress(asyncio.CancelledError):
             await running
@@ -124,7 +128,7 @@ def _close_connections() -> None:
     caches.close_all()
 
 
-def _cancel_on_signals(task: asyncio.Task[None]) -> None:
+def _cancel_on_signals(task: asyncio.Task[None], on_first: Callable[[], None]) -> None:
     """The first signal starts the drain. Only a second Ctrl-C ends it early."""
     received: list[int] = []
 
@@ -132,6 +136,8 @@ def _cancel_on_signals(task: asyncio.Task[None]) -> None:
         is_second_interrupt = number == signal.SIGINT and received.count(number) == 1
         if (not received or is_second_interrupt) and not task.done():
             task.get_loop().call_soon_threadsafe(task.cancel)
+            if not received:
+                task.get_loop().call_soon_threadsafe(on_first)
         received.append(number)
 
     for number in _STOP_SIGNALS:

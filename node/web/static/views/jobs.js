@@ -223,12 +223,19 @@ function payload(value, length = fromBase64(value).length) {
   return h("div", { class: "payload" }, text);
 }
 
+/** The line of a traceback that names the last exception, or else the last line. */
+function summaryOf(error) {
+  const parts = error.split("Traceback (most recent call last):\n");
+  const lines = parts.at(-1).split("\n");
+  return (parts.length > 1 && lines.find((line) => !line.startsWith(" "))) || lines.at(-1);
+}
+
 const failure = (error) =>
   error &&
   h(
     "details",
     {},
-    h("summary", { class: "bad" }, visible(error.split("\n").at(-1))),
+    h("summary", { class: "bad" }, visible(summaryOf(error))),
     h("pre", {}, visible(error, "\n")),
   );
 
