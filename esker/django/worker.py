@@ -10,10 +10,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 
-from esker.client import ChildFailed, Client, Error, Job, JobInfo, Lock, ProcessPool, Queue
+from esker.client import ChildFailed, Client, Error, Job, JobInfo, Lock, ProcessPool, Queue, op
 from esker.django import logs
 from esker.django.backend import TaskBackend
-from esker.django.records import Record
+from esker.django.records import Record, tag_of
 from esker.django.runner import Runner
 from esker.django.store import Keys, has_earlier_record, job_of
 
@@ -21,7 +21,7 @@ log = logging.getLogger("esker.django")
 
 _SWEEP_SECONDS_MAX = 3600
 _REPORT_SECONDS = 30
-"""The time limit for a log handler, or for the receivers of `task_enqueued`."""
+"""The time limit for log handlers, and for the receivers of signals outside of an attempt."""
 
 
 class Worker:
@@ -85,11 +85,14 @@ class Worker:
                 limit = self._time_limits[record.task]
                 result = await child.call(Runner.run, record, job=job, time_limit=limit)
                 job.set_result(result, keep=self._options.result_ttl)
+                if not job.id.startswith(tag_of(record.queue)):
+                    await self._supersede_earlier_record(job, record.queue)
             except ChildFailed as error:
                 failure = error
             info = await job.end(failure)
             try:
-                await child.call(Runner.finish, Record.of(info, earlier), failure)
+                ended = Record.of(info, earlier)
+                await child.call(Runner.finish, ended, failure, time_limit=_REPORT_SECONDS)
             except ChildFailed as error:
                 log.error("cannot report the end of %s %s: %s", record.task, job.id, error)
 
@@ -99,11 +102,19 @@ class Worker:
         pair = await self._kv.get(self._keys.earlier_records + job.id)
         return Record.decode(pair.value) if pair else None
 
+    async def _supersede_earlier_record(self, job: Job, queue: str) -> None:
+        """It would outlast the result, and then pass for that of a removed task."""
+        await self._note_use_of(queue)
+        job.on_done(op.delete(self._keys.earlier_records + job.id))
+
+    async def _note_use_of(self, queue: str) -> None:
+        if not self._lists_queues:
+            await self._kv.put(self._keys.used_queues + queue, "")
+
     async def _follow_schedule(self, name: str, lock: Lock) -> None:
         rule, queue_name = self._options.schedules[name], self._periodic[name].queue
         queue = self._queue(queue_name)
-        if not self._lists_queues:
-            await self._kv.put(self._keys.used_queues + queue_name, "")
+        await self._note_use_of(queue_name)
         async for tick in lock.ticks(name, cron=rule.cron, tz=rule.tz, every=rule.every):
             job = job_of(record := self._periodic[name].repeated(), self._options)
             await queue.check_room(len(job["value"]))

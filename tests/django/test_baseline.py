@@ -48,3 +48,16 @@ def test_the_tasks_of_40906767(new_cluster: NewCluster, project: Project, tmp_pa
         assert (results["deferred"].status, results["failed"].status) == ("READY", "FAILED")
     """)
     project.wait_for_note("echo periodic")
+
+    # Once a result has expired, an old record would pass for that of a removed task.
+    member.expire_leases(*{kv.lease for kv in member.client.everything() if b"/result:" in kv.key})
+    outcome = project.script("""
+        import json
+        from pathlib import Path
+        ids = json.loads(Path("django/ids.json").read_text())
+        try:
+            print(task_backends["default"].get_result(ids["ready"]).status)
+        except Exception as error:
+            print(type(error).__name__)
+    """)
+    assert outcome == "TaskResultDoesNotExist"

@@ -68,6 +68,13 @@ def test_log_handlers_run_in_a_child(project: Project, alone: Member) -> None:
     assert worker.poll() is None and not any("parent" in each for each in project.notes())
 
 
+def test_a_log_handler_that_blocks_is_stopped(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url], "MAX_ATTEMPTS": 1}
+    project.worker("--concurrency=1", LOG_TO_DATABASE="")
+    project.reach(project.enqueue("fail_with", "it blocks"), "FAILED")
+    project.reach(project.enqueue("echo", "next"), "SUCCESSFUL")
+
+
 def test_failed_tasks_expire(project: Project, alone: Member) -> None:
     project.options = {"ENDPOINTS": [alone.client_url], "MAX_ATTEMPTS": 1, "FAILURE_TTL": 2}
     project.enqueue("fail_with", "a mistake")

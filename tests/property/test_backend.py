@@ -184,7 +184,7 @@ class LmdbMachine(BackendMachine):
         received = save(self.rig.backend.open_copy(), self.rig.path / "received.tmp")
         self.entry([("put", b"A", b"later"), ("revise", b"later")])
         backend = self.rig.backend
-        assert self.rig.rebuild(lambda done: backend.install(received, done)) is None
+        assert self.rig.rebuild(lambda done: backend.install(str(received), done)) is None
         self.index -= 1
         assert backend.applied()[0] == self.index
         assert backend.durable_index == self.index

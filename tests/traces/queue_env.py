@@ -59,6 +59,7 @@ class QueueEnv:
         self.planner = Planner(Backlog(LAYOUT, lambda count: count - 1), Probation())
         self.entries, self.orphans, self.events, self.lines = {}, [], [], []
         self.now, self.revision, self.ahead = 0.0, 1, 0
+        self.has_conflict = False
         self.is_registered = self.is_watching = False
         self.looping = None
 
@@ -191,7 +192,15 @@ class QueueEnv:
             self.planner.recovered(1, self.now, has_changed=bool(orphans))
         return None
 
+    def do_conflict(self):
+        self.has_conflict = True
+
     def exchange(self, step):
+        if self.has_conflict:
+            self.has_conflict = False
+            self.planner.not_stored()
+            self.say("exchange: conflict")
+            return
         jobs = self.claim(step.claiming, step.listed_at) if step.claiming else []
         done = [held.job.entry for held in step.ending if isinstance(held.outcome, Delete)]
         moved = [held.job.entry for held in step.ending if isinstance(held.outcome, Move)]

@@ -168,11 +168,13 @@ async def test_a_long_queue_is_read_in_windows_that_skip_no_job(kv, monkeypatch)
     assert done == values
 
 
-async def test_a_job_queues_its_successor_under_its_own_id(kv):
+@pytest.mark.parametrize("is_nested", [False, True])
+async def test_a_job_queues_its_successor_under_its_own_id(kv, is_nested):
     jobs = kv.queue("q")
     await jobs.put("first", id="x")
     async with jobs.take() as job:
-        job.on_done(jobs.put_op("second", id=job.id))
+        put = jobs.put_op("second", id=job.id)
+        job.on_done(op.txn(when=[op.missing("stop")], then=[put]) if is_nested else put)
     await jobs.put("ignored", id="x")
     assert await drain(jobs) == [b"second"]
 
@@ -641,6 +643,17 @@ def test_an_exception_that_is_false_is_a_failure(blocking):
         raise Invalid
     jobs.work(handle, retry_after=0)
     assert [name.rpartition(".")[2] for name in errors] == ["Invalid"] * 2
+
+
+async def test_the_job_of_an_old_producer_follows_a_running_one(kv, other):
+    jobs = kv.queue("q")
+    await jobs.put("first", id="x")
+    async with jobs.take():
+        old = b"q/ready:64%016xn:x" % time.time_ns()
+        await other.txn(then=[op.put("q/id:x", ""), op.put(old, "second")])
+        assert await drain(other.queue("q")) == []
+    assert await drain(jobs) == [b"second"]
+    await until_no_keys(kv)
 
 
 async def test_old_jobs_that_the_baseline_lacks_are_converted(kv):

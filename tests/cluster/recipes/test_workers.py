@@ -155,6 +155,12 @@ def test_a_crash_or_a_held_gil_harms_no_other_job(start, jobs):
     assert "string_at" in jobs.get("segfault").error and worker.poll() is None
 
 
+def test_the_programs_of_a_failed_attempt_end(start, jobs):
+    put(jobs, careless="abandon_program 600")
+    program = start().heard("program")
+    wait_until("the program has ended", lambda: is_dead(program))
+
+
 @pytest.mark.parametrize("how", ["revoked", "frozen"])
 def test_the_child_of_a_lost_claim_is_killed(start, jobs, member, how):
     put(jobs, long="run_program 600")

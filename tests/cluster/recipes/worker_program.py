@@ -46,6 +46,11 @@ def run_program(_job, seconds):
     assert program.returncode == 0
 
 
+def abandon_program(_job, seconds):
+    say("program", subprocess.Popen(["sleep", seconds]).pid)
+    raise KeyError
+
+
 def crash(_job, how):
     ctypes.string_at(0) if how == "segfault" else os.kill(os.getpid(), signal.SIGKILL)
 

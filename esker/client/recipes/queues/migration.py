@@ -246,13 +246,24 @@ def _converting(layout: Layout, old: Old) -> Operation:
     operations: list[Operation] = [op.delete(old.pair.key), *old.cleanup]
     for job in old.lost or old.jobs:
         operations.append(transactions.putting_record(layout, job.entry, job.record))
+        operations.append(transactions.putting_payload(layout, job))
         if old.is_successor:
-            operations.append(transactions.putting_payload(layout, job))
             operations.append(_placing_successor(layout, job.entry))
+        elif job.entry.is_named:
+            operations.append(_placing_named(layout, job.entry))
         else:
-            operations += transactions.putting(layout, job)
+            operations += transactions.listing(layout, job.entry)
     is_unchanged = op.mod_revision(old.pair.key) == old.pair.mod_revision
     return op.txn(when=[is_unchanged], then=transactions.nested(operations))
+
+
+def _placing_named(layout: Layout, entry: Entry) -> Operation:
+    """An old producer cannot see that a job with this ID is running."""
+    return op.txn(
+        when=[op.exists(layout.running + entry.id), op.missing(layout.next + entry.id)],
+        then=[op.delete(layout.waiting + entry.id), transactions.following(layout, entry)],
+        otherwise=transactions.listing(layout, entry),
+    )
 
 
 def _placing_successor(layout: Layout, entry: Entry) -> Operation:

@@ -242,6 +242,7 @@ class Planner(Generic[Waiting]):
 
     def not_stored(self) -> None:
         """The exchange had no effect. Its jobs are sent again, before the others."""
+        self._has_recorded_drain = False
         waiting = [*self._sent, *self._ending]
         self._sent.clear()
         self._ending.clear()

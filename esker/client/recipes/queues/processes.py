@@ -110,7 +110,8 @@ class ProcessPool:
     def _is_worn_out(self, process: _Process) -> bool:
         max_jobs, max_memory = self.limits.max_jobs, self.limits.max_memory
         has_grown = max_memory is not None and process.peak_bytes >= max_memory
-        return has_grown or (max_jobs is not None and process.jobs >= max_jobs)
+        is_spent = max_jobs is not None and process.jobs >= max_jobs
+        return has_grown or is_spent or process.has_failed
 
     async def _take(self) -> _Process:
         while self._idle:
@@ -188,6 +189,7 @@ class _Process:
     """The parent's end of a child.
 
     - `ended`: done once the child and its group are dead, with its last stack and its exit code.
+    - `has_failed`: a call has raised, and may have left threads or subprocesses behind.
     - `_interruption`: what it has been told to raise. It is not used again afterwards.
     - `_timer`: interrupts it, and then kills it.
     - `_length`: that of the reply whose header has been read.
@@ -200,6 +202,7 @@ class _Process:
         report: tuple[asyncio.StreamReader, asyncio.StreamWriter],
     ) -> None:
         self.jobs = self.peak_bytes = 0
+        self.has_failed = False
         self._pid, (self._replies, self._requests) = pid, calls
         self._interruption: type[BaseException] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -253,6 +256,7 @@ class _Process:
         self.peak_bytes = reply.peak_bytes
         if reply.error is None:
             return reply.value
+        self.has_failed = True
         if reply.was_signaled:
             await asyncio.sleep(_SIGNAL_SECONDS)
         error_type, text = reply.error

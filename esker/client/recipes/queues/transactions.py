@@ -37,6 +37,7 @@ from esker.protocol.messages import (
     PutRequest,
     RangeRequest,
     RangeResponse,
+    RequestOp,
     TxnRequest,
     TxnResponse,
 )
@@ -423,7 +424,13 @@ def _with_free_id(layout: Layout, held: Held, operation: Operation) -> Operation
     if not (entry.is_named and isinstance(operation, TxnRequest)):
         return operation
     if operation.compare != _none_waits(layout, entry.id):
-        return operation
+
+        def adapted(each: RequestOp) -> RequestOp:
+            inner = each.request_txn and _with_free_id(layout, held, each.request_txn)
+            return replace(each, request_txn=inner)
+
+        success, failure = map(adapted, operation.success), map(adapted, operation.failure)
+        return TxnRequest(operation.compare, list(success), list(failure))
     if held.successor:
         return TxnRequest()
     payload, placing = operation.success
