@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -86,7 +87,10 @@ def restore(member: Member, snapshot: Path, *listed: Member, options: Sequence[s
 
 def recover(member: Member, *options: str, answer: str = "") -> subprocess.CompletedProcess[str]:
     command = recover_command(member, *options)
-    return subprocess.run(command, input=answer, capture_output=True, text=True, check=False)
+    clean = {name: text for name, text in os.environ.items() if not name.startswith("ETCD_")}
+    return subprocess.run(
+        command, input=answer, env=clean, capture_output=True, text=True, check=False
+    )
 
 
 def recover_command(member: Member, *options: str) -> list[str]:

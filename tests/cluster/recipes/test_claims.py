@@ -66,7 +66,7 @@ def test_close_from_another_thread_leaves_no_claim_or_lease(blocking, member):
         blocks = kv.lock("m", ttl=600), kv.lock("m", ttl=600), kv.queue("q").take(ttl=600)
         threads = [pool.submit(hold, block) for block in blocks]
         wait_until("two claims", lambda: blocking.count("m/", prefix=True) == 2)
-        wait_until("the job's claim", lambda: blocking.count("q/run:", prefix=True))
+        wait_until("the job's claim", lambda: blocking.count("q/claimed:", prefix=True))
         kv.close()
         closed.set()
         assert blocking.call(rpcs.LEASE_LEASES).leases == []
