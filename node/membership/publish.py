@@ -17,6 +17,8 @@ from esker.raft.core.versions import PROTOCOL_VERSION
 log = logging.getLogger("esker.member")
 
 _RETRY_SECONDS = 0.05
+_FIRST_WAIT_SECONDS = 3.0
+"""A request is lost if the member hears its leader before its own link to that is up."""
 
 
 async def publish(
@@ -43,6 +45,7 @@ async def publish(
         version = members.versions().get(own, PROTOCOL_VERSION)
         return (member.name, member.clientURLs, version) == (config.name, urls, PROTOCOL_VERSION)
 
+    patience = _FIRST_WAIT_SECONDS
     while True:
         changed.clear()
         if is_known():
@@ -52,7 +55,9 @@ async def publish(
                 own, config.name, urls, members.origin or new_origin(), PROTOCOL_VERSION
             )
             try:
-                await consensus.ask(request)
+                await asyncio.wait_for(consensus.ask(request), patience)
+            except TimeoutError:
+                patience = min(2 * patience, 2 * config.request_timeout)
             except errors.ApplyError as error:
                 log.info("failed to publish this member; retrying", extra={"error": repr(error)})
                 await asyncio.sleep(_RETRY_SECONDS)
