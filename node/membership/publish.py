@@ -18,7 +18,7 @@ log = logging.getLogger("esker.member")
 
 _RETRY_SECONDS = 0.05
 _FIRST_WAIT_SECONDS = 3.0
-"""A request is lost if the member hears its leader before its own link to that is up."""
+"""A forwarded request can be lost, and the member serves no client until one has arrived."""
 
 
 async def publish(

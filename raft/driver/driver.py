@@ -189,9 +189,16 @@ class RaftDriver(Driver):
         return self._elections.successor()
 
     def propose(self, data: bytes, request_id: int) -> None:
-        if self._handler.leader == NONE or not self._runner.running:
-            raise ProposalDropped("no leader is known")
+        self._require_leader()
         self._handler.propose(data, request_id)
+
+    def _require_leader(self) -> None:
+        """Without a connection, a forwarded proposal would be lost, and its client time out."""
+        leader = self._handler.leader
+        if leader == NONE or not self._runner.running:
+            raise ProposalDropped("no leader is known")
+        if not self.is_leader and self._transport.active_since(leader) is None:
+            raise ProposalDropped("the leader is not connected")
 
     def propose_now(self, data: bytes) -> None:
         if not self._runner.running:
@@ -206,8 +213,7 @@ class RaftDriver(Driver):
         return [each.data for each in entries if each.type == EntryType.NORMAL and each.data]
 
     def propose_conf_change(self, change: ConfChange) -> None:
-        if self._handler.leader == NONE or not self._runner.running:
-            raise ProposalDropped("no leader is known")
+        self._require_leader()
         if self.is_leader and self._node.conf_change_pending():
             raise ProposalDropped("another change is not applied yet")
         self._node.propose_conf_change(encode_conf_change(change))

@@ -36,7 +36,7 @@ class Driver:
     def propose(self, data: bytes, request_id: int) -> None:
         """Propose `data`, batched with the other proposals of this loop iteration.
 
-        Raises ProposalDropped if no leader is known. If the core drops the proposal later, the
+        Raises ProposalDropped if no leader is connected. If the core drops the proposal later, the
         state machine's `dropped` is called. A proposal forwarded to the leader may be lost
         silently.
         """
@@ -56,8 +56,8 @@ class Driver:
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a configuration change.
 
-        Raises ProposalDropped if no leader is known, or if this member is the leader and another
-        change is pending.
+        Raises ProposalDropped if no leader is connected, or if this member is the leader and
+        another change is pending.
         """
 
     @abstractmethod

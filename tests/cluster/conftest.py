@@ -19,7 +19,7 @@ NewCluster = Callable[..., Cluster]
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     outcome = yield
     report = outcome.get_result()
-    if report.when == "call" and report.failed:
+    if report.when != "teardown" and report.failed:
         for number, cluster in enumerate(getattr(item, "clusters", [])):
             report.sections.append((f"logs of cluster {number}", cluster.report()))
 

@@ -112,6 +112,16 @@ async def a_write_waits_for_an_election_until_it_times_out(cluster: SimCluster) 
     assert revisions(cluster) == {2}
 
 
+async def a_write_waits_for_a_connection_to_the_leader(cluster: SimCluster) -> None:
+    """A member that has just started often hears its leader before it has dialed that."""
+    leader, follower, _ = await with_a_lease(cluster)
+    cluster.network.cut.add((follower.name, leader.name))
+    waiting = asyncio.ensure_future(ask(follower, PutRequest(b"key")))
+    await asyncio.sleep(0.3)
+    cluster.network.heal()
+    assert (await waiting).revision == 3
+
+
 async def periodic_compaction_keeps_its_retention_under_any_leader(cluster: SimCluster) -> None:
     flags = "--auto-compaction-mode=periodic", "--auto-compaction-retention=10s"
     await founded(cluster, 3, *TICKS, *flags)
@@ -137,6 +147,7 @@ async def periodic_compaction_keeps_its_retention_under_any_leader(cluster: SimC
         a_lease_survives_a_restart_of_all_members,
         without_a_quorum_a_lease_is_neither_renewed_nor_revoked,
         a_write_waits_for_an_election_until_it_times_out,
+        a_write_waits_for_a_connection_to_the_leader,
         periodic_compaction_keeps_its_retention_under_any_leader,
     ],
 )

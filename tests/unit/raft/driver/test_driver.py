@@ -207,6 +207,7 @@ async def test_forwarded_batches_fit_into_a_message(start_node: StartNode) -> No
     await node.deliver(append(line(1)))
     node.wal.write()
     types(node.transport)
+    node.transport.since[node.driver.leader] = 0.0
     for size in (400, 400, 400, 3000, 10):
         node.driver.propose(bytes(size), size)
     await turns(4)
