@@ -1,8 +1,8 @@
-"""Moves many index entries into or out of a SortedKeyList at once.
+"""Reads, adds and removes many index entries of a SortedKeyList at once.
 
 The library takes one entry per call, in the interpreter, which was half of the time of a mass
-delete. It keeps a list of chunks, so adjacent entries can be spliced instead. These functions do
-that with its private attributes, and leave the splitting and merging of chunks to it.
+delete. It keeps a list of chunks, so adjacent entries can be sliced and spliced instead. These
+functions do that with its private attributes, and leave the splitting and merging of chunks to it.
 """
 
 from __future__ import annotations
@@ -16,6 +16,28 @@ from sortedcontainers import SortedKeyList
 from esker.mvcc.key_index import KeyIndex
 
 BY_KEY: Final = attrgetter("key")
+
+
+def between(source: SortedKeyList, start: bytes, end: bytes | None, limit: int) -> list[KeyIndex]:
+    """Return the first `limit` entries with `start` <= key < `end`, which is None for no bound."""
+    chunks: list[list[KeyIndex]] = source._lists
+    (chunk, at), (last, stop) = _place(source, start), _place(source, end)
+    found: list[KeyIndex] = []
+    while len(found) < limit and (chunk < last or (chunk == last and at < stop)):
+        size = stop if chunk == last else len(chunks[chunk])
+        found += chunks[chunk][at : min(size, at + limit - len(found))]
+        chunk, at = chunk + 1, 0
+    return found
+
+
+def count_between(source: SortedKeyList, start: bytes, end: bytes | None) -> int:
+    """The library would first rebuild its index of positions, which each splice clears."""
+    chunks: list[list[KeyIndex]] = source._lists
+    (first, at), (last, stop) = _place(source, start), _place(source, end)
+    count = stop - at
+    for chunk in range(first, last):
+        count += len(chunks[chunk])
+    return max(0, count) if first <= last else 0
 
 
 def add_all(target: SortedKeyList, entries: list[KeyIndex]) -> None:
@@ -55,9 +77,13 @@ def remove_all(target: SortedKeyList, entries: list[KeyIndex]) -> None:
         start += count
 
 
-def _place(target: SortedKeyList, key: bytes) -> tuple[int, int]:
-    """Return the chunk of a key that is in the list, and its position there."""
-    chunk = bisect_left(target._maxes, key)
+def _place(target: SortedKeyList, key: bytes | None) -> tuple[int, int]:
+    """Return the chunk of the first entry from `key` on, and its position there. Without such an
+    entry, or without a key, that is the start of a chunk after the last.
+    """
+    maxes: list[bytes] = target._maxes
+    if key is None or (chunk := bisect_left(maxes, key)) == len(maxes):
+        return len(maxes), 0
     return chunk, bisect_left(target._keys[chunk], key)
 
 

@@ -22,7 +22,7 @@ from sortedcontainers import SortedKeyList
 
 from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.revision import is_tombstone
-from esker.mvcc.sorted_entries import BY_KEY, add_all, remove_all
+from esker.mvcc.sorted_entries import BY_KEY, add_all, between, count_between, remove_all
 from esker.mvcc.tombstones import Tombstones
 
 _INT64: Final = struct.Struct(">q")
@@ -174,8 +174,8 @@ class TreeIndex:
         return entry if entry is not None and entry.created else None
 
     def count(self, span: Span) -> int:
-        """Count the live keys in a range, in O(log n)."""
-        return _count_in(self.live, span)
+        """Count the live keys in a range, without visiting them."""
+        return count_between(self.live, span.start, span.end)
 
     @property
     def known_total(self) -> int:
@@ -183,19 +183,21 @@ class TreeIndex:
         return len(self.entries)
 
     def known(self, span: Span) -> int:
-        """Count the keys that a historical read of a range must scan, in O(log n).
+        """Count the keys that a historical read of a range must scan, without visiting them.
 
         This includes deleted keys that are not yet compacted.
         """
-        return _count_in(self.live, span) + _count_in(self.gone, span)
+        return self.count(span) + count_between(self.gone, span.start, span.end)
 
-    def present(self, span: Span, limit: int | None, reverse: bool = False) -> list[KeyIndex]:
+    def present(self, span: Span, limit: int, reverse: bool = False) -> list[KeyIndex]:
         """Return up to `limit` live entries in key order, descending with `reverse`."""
         if span.single:
             entry = self.get(span.start)
             return [] if entry is None else [entry]
-        entries = self.live.irange_key(span.start, span.end, (True, False), reverse)
-        return list(islice(entries, limit))
+        if reverse:
+            entries = self.live.irange_key(span.start, span.end, (True, False), reverse)
+            return list(islice(entries, limit))
+        return between(self.live, span.start, span.end, limit)
 
     def entries_of(self, keys: list[bytes]) -> list[KeyIndex]:
         """Look up keys that exist. In one call, their cache misses overlap, which saves a third."""
@@ -203,16 +205,13 @@ class TreeIndex:
             return [self.entries[key] for key in keys]
         return list(itemgetter(*keys)(self.entries))
 
-    def past(
-        self, span: Span, revision: int, limit: int | None
-    ) -> tuple[list[KeyIndex], Span | None]:
+    def past(self, span: Span, revision: int, limit: int) -> tuple[list[KeyIndex], Span | None]:
         """Scan the first `limit` keys of a range. Return the entries of those that existed at
         `revision`, and the rest of the range (None when done).
         """
-        live = self.live.irange_key(span.start, span.end, (True, False))
-        entries: list[KeyIndex] = list(islice(live, limit))
+        entries = between(self.live, span.start, span.end, limit)
         end = entries[-1].key if len(entries) == limit else span.end
-        if gone := list(islice(self.gone.irange_key(span.start, end, (True, False)), limit)):
+        if gone := between(self.gone, span.start, end, limit):
             entries = sorted(entries + gone, key=BY_KEY)[:limit]  # Two runs merge in linear time.
         rest = span.after(entries[-1].key) if len(entries) == limit else None
         return [e for e in entries if 0 < e.created <= revision or e.at(revision)], rest
@@ -264,11 +263,3 @@ class TreeIndex:
             assert entry.key == key, (entry.key, key)
             assert entry.main <= self.modified, (key, entry.main, self.modified)
             entry.check_invariants()
-
-
-def _count_in(entries: SortedKeyList, span: Span) -> int:
-    """Return the number of `entries` in the range."""
-    if span.empty:
-        return 0
-    end = len(entries) if span.end is None else entries.bisect_key_left(span.end)
-    return int(end - entries.bisect_key_left(span.start))

@@ -275,8 +275,22 @@ def _added_by(ops: list[RequestOp], stored_bytes: Callable[[bytes], int]) -> int
 
 def check_reach(store: Store, request: TxnRequest) -> None:
     """Raise TooManyOps if `request` scans too many keys."""
-    if _reach(store, request) > SCANS_MAX * store.index.known_total + REPEATED_KEYS_MAX:
+    reach_max = SCANS_MAX * store.index.known_total + REPEATED_KEYS_MAX
+    if _ranges_in(request) > SCANS_MAX and _reach(store, request) > reach_max:
         raise TooManyOps
+
+
+def _ranges_in(request: TxnRequest) -> int:
+    """How many compares and reads cover more than one key, in all branches."""
+    count = 0
+    for compare in request.compare:
+        count += bool(compare.range_end)
+    for op in request.success + request.failure:
+        if op.request_range is not None:
+            count += bool(op.request_range.range_end)
+        elif op.request_txn is not None:
+            count += _ranges_in(op.request_txn)
+    return count
 
 
 def _reach(store: Store, request: TxnRequest) -> int:

@@ -13,19 +13,14 @@ from esker.node.apply.key_ranges import KeyRanges
 from esker.node.apply.txn import the_request
 from esker.node.replication.validate import TXN_DEPTH_MAX, check, check_compare
 from esker.protocol.errors import DuplicateKey, KeyNotFound, TooManyOps
-from esker.protocol.messages import RequestOp, TxnRequest
+from esker.protocol.messages import DeleteRangeRequest, PutRequest, RequestOp, TxnRequest
 
 
 def check_txn(request: TxnRequest, ops_max: int) -> None:
     """Raise a RequestError for too many operations, an invalid field or a key written twice."""
     _check_shape(request, ops_max, depth=1)
     for ops in (request.success, request.failure):
-        if not ops or (len(ops) == 1 and ops[0].request_txn is None):
-            continue
-        writes = [op for op in ops if op.request_range is None]
-        puts = {op.request_put.key for op in writes if op.request_put is not None}
-        # Most branches only put different keys, or have one plain write.
-        if len(puts) < len(writes) and (len(writes) > 1 or writes[0].request_txn is not None):
+        if _may_write_twice(ops):
             _written_keys(ops)
 
 
@@ -55,6 +50,37 @@ def _check_op(op: RequestOp, ops_left: int, depth: int) -> None:
         raise KeyNotFound
     else:
         check(member)
+
+
+def _may_write_twice(ops: list[RequestOp]) -> bool:
+    """A quick test that ignores the nesting. For most transactions, it is false."""
+    if not ops or (len(ops) == 1 and ops[0].request_txn is None):
+        return False
+    puts: list[bytes] = []
+    deletes: list[DeleteRangeRequest] = []
+    _collect_writes(ops, puts, deletes)
+    if len(set(puts)) < len(puts):
+        return True
+    if deletes:
+        puts.sort()
+    for delete in deletes:
+        at = bisect_left(puts, delete.key)
+        if at < len(puts) and puts[at] < (delete.range_end or delete.key + b"\0"):
+            return True
+    return False
+
+
+def _collect_writes(
+    ops: list[RequestOp], puts: list[bytes], deletes: list[DeleteRangeRequest]
+) -> None:
+    for op in ops:
+        each = the_request(op)
+        if type(each) is PutRequest:
+            puts.append(each.key)
+        elif type(each) is DeleteRangeRequest:
+            deletes.append(each)
+        elif type(each) is TxnRequest:
+            _collect_writes(each.success + each.failure, puts, deletes)
 
 
 def _written_keys(ops: list[RequestOp]) -> tuple[list[bytes], KeyRanges]:

@@ -119,5 +119,5 @@ def test_the_journal_finds_every_dead_row(script, visits):
         assert sorted(taken) == sorted(expected)
         index.check_invariants()
         alive = [name for name in NAMES if state(history[name], main)]
-        assert [e.key for e in index.present(Span(b"\0", b"\0"), None)] == alive
+        assert [e.key for e in index.present(Span(b"\0", b"\0"), 10**6)] == alive
         assert set(index.entries) == {name for name in NAMES if history[name]}
