@@ -172,8 +172,9 @@ class Start:
         if is_new and (errors := list(bootstrap_errors(config))):
             raise BootstrapError(f"{config.data_dir} has no data, and {'; '.join(errors)}")
         flags = Flags.of(config, spec.members if spec else None)
+        alone = 0 if flags.peers else self._alone.read()
         flags = flags._replace(
-            force=directory.is_forced, had_files=directory.had_files, ran_alone=self._alone.read()
+            force=directory.is_forced, had_files=directory.had_files, ran_alone=alone
         )
         self.flags = await self.survey.ask(flags, files.state)
 
