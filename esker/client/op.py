@@ -14,8 +14,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Generic, NoReturn, Protocol, TypeVar
 
-from msgspec.structs import asdict, replace
-
 from esker.protocol.kv import KeyValue
 from esker.protocol.messages import (
     Compare,
@@ -106,15 +104,14 @@ def txn(
 
 
 def _wrap(operation: Operation) -> RequestOp:
-    match operation:
-        case RangeRequest():
-            return RequestOp(request_range=operation)
-        case PutRequest():
-            return RequestOp(request_put=operation)
-        case DeleteRangeRequest():
-            return RequestOp(request_delete_range=operation)
-        case TxnRequest():
-            return RequestOp(request_txn=operation)
+    if isinstance(operation, PutRequest):
+        return RequestOp(request_put=operation)
+    if isinstance(operation, RangeRequest):
+        return RequestOp(request_range=operation)
+    if isinstance(operation, DeleteRangeRequest):
+        return RequestOp(request_delete_range=operation)
+    if isinstance(operation, TxnRequest):
+        return RequestOp(request_txn=operation)
     raise TypeError(f"{operation!r} is not an operation such as op.put(key, value)")
 
 
@@ -140,7 +137,9 @@ class TxnResult(TxnResponse):
     @classmethod
     def of(cls, response: TxnResponse) -> TxnResult:
         """Wrap a response from `call`, or that of a nested transaction."""
-        return cls(**asdict(response))
+        return cls(
+            response.revision, response.succeeded, response.responses, header=response.header
+        )
 
 
 # -- conditions
@@ -159,8 +158,7 @@ class Attribute(Generic[Operand]):
     """Something that a key has. Comparing it with `==`, `!=`, `<` or `>` makes a condition."""
 
     def __init__(self, key: Data, target: CompareTarget, field: str) -> None:
-        self._compare = Condition(target=target, key=to_bytes(key))
-        self._field = field
+        self._key, self._target, self._field = to_bytes(key), target, field
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -181,7 +179,9 @@ class Attribute(Generic[Operand]):
             operand = to_bytes(operand)  # type: ignore[arg-type]
         elif not isinstance(operand, int):
             raise TypeError(f"{self._field} must be compared with an int, not {operand!r}")
-        return replace(self._compare, result=result, **{self._field: operand})
+        condition = Condition(result, self._target, self._key)
+        setattr(condition, self._field, operand)
+        return condition
 
 
 def value(key: Data) -> Attribute[Data]:
@@ -211,9 +211,9 @@ def lease(key: Data) -> Attribute[int]:
 
 def exists(key: Data) -> Condition:
     """The condition that a key exists."""
-    return create_revision(key) > 0
+    return Condition(CompareResult.GREATER, CompareTarget.CREATE, to_bytes(key))
 
 
 def missing(key: Data) -> Condition:
     """The condition that a key does not exist."""
-    return create_revision(key) == 0
+    return Condition(CompareResult.EQUAL, CompareTarget.CREATE, to_bytes(key))

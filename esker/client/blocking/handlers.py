@@ -118,6 +118,6 @@ class Processes:
         await self.pool.stop_children()
 
     def _run(self, delivery: Delivery) -> Delete:
-        with fence.fenced(self._connections, b"", cast(_RemoteClaim, delivery.claim)):
+        with fence.Block(self._connections, b"", cast(_RemoteClaim, delivery.claim)):
             self._handler(Job(delivery))
         return delivery.success

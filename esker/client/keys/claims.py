@@ -82,7 +82,7 @@ class Claim:
 
     def check_if_known(self) -> None:
         """Like `check`, but pass in a forked child, whose writes only the cluster can check."""
-        if not self._session.home.is_inherited:
+        if self._session.is_lost and not self._session.home.is_inherited:
             self._session.check()
 
     async def wait(self) -> None:
@@ -103,7 +103,7 @@ class Claim:
         """
         self._session.exit_seconds = None
         self._session.home.call_soon(self._watch_key)
-        return fence.fenced(self._channel.pool, op.to_bytes(name or self.key), self)
+        return fence.Block(self._channel.pool, op.to_bytes(name or self.key), self)
 
     def part(self, key: bytes, revision: int, stop_key: bytes) -> Part:
         """Return a claim that lasts while this one does, `key` is the one that `revision` has
@@ -178,7 +178,7 @@ class Part(Claim):
         return self._session.lost(str(self._error or "its block has ended"))
 
     def fence(self, name: Data | None = None) -> AbstractContextManager[None]:
-        return fence.fenced(self._channel.pool, op.to_bytes(name or self.marks[-1][0]), self)
+        return fence.Block(self._channel.pool, op.to_bytes(name or self.marks[-1][0]), self)
 
     async def release(self, *operations: Operation) -> None:
         raise TypeError("only the owner of a part can end it")

@@ -46,6 +46,7 @@ class _SharedFlags:
     """Hands out bytes of memory that the children of later forks share with this process."""
 
     def __init__(self) -> None:
+        self.pid = getpid()
         self._unused: Iterator[memoryview] = iter(())
 
     def take(self) -> memoryview:
@@ -57,14 +58,49 @@ class _SharedFlags:
         return flag
 
 
-class _Block(NamedTuple):
-    """The one byte of `is_released` says whether the block has ended normally."""
+class Block:
+    """Fences the writes of this context through `pool`. This hides an outer block of `name`.
 
-    claim: Held
-    is_released: memoryview
+    Tasks and processes that outlive the block are free only if it ends normally. Otherwise they may
+    be the rest of its work, as after an error in `asyncio.gather`. The one byte of `is_released`
+    says whether it has ended normally.
+    """
+
+    __slots__ = ("_inner", "_key", "_outer", "_pid", "claim", "is_released")
+
+    def __init__(self, pool: Pool, name: bytes, claim: Held) -> None:
+        self._key, self.claim = (pool, name), claim
+
+    def __enter__(self) -> None:
+        flags, outer = _flags.get(), current()
+        self.is_released, self._pid = flags.take(), flags.pid
+        if outer:
+            outer = {key: each for key, each in outer.items() if not each.is_released[0]}
+        self._outer = outer
+        self._inner: Blocks | None = {**outer, self._key: self}
+        _blocks.set(self._inner)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        is_normal = kind is GeneratorExit  # The block is in a generator that was closed early.
+        try:
+            if kind is None:
+                self.claim.check_if_known()
+                is_normal = True
+        finally:
+            if self._pid == getpid():
+                self.is_released[0] = is_normal
+            _blocks.set(self._outer if current() is self._inner else self._others())
+            self._inner, self._outer = None, {}  # These would form a cycle, and a growing chain.
+
+    def _others(self) -> Blocks:
+        """Blocks need not end in reverse order, or in the context in which they began."""
+        blocks = {key: each for key, each in current().items() if each is not self}
+        if hidden := self._outer.get(self._key):
+            blocks.setdefault(self._key, hidden)
+        return blocks
 
 
-Blocks = Mapping[tuple[Pool, bytes], _Block]
+Blocks = Mapping[tuple[Pool, bytes], Block]
 """By client and name."""
 
 _blocks: ContextVar[Blocks] = ContextVar("esker.fences", default=MappingProxyType({}))
@@ -73,39 +109,12 @@ _flags = PerProcess(_SharedFlags)
 
 
 @contextmanager
-def fenced(pool: Pool, name: bytes, claim: Held) -> Iterator[None]:
-    """Fence the writes of this context through `pool`. This hides an outer block of `name`.
-
-    Tasks and processes that outlive the block are free only if it ends normally. Otherwise they may
-    be the rest of its work, as after an error in `asyncio.gather`.
-    """
-    block, pid, is_normal = _Block(claim, _flags.get().take()), getpid(), False
-    outer = {key: each for key, each in current().items() if not each.is_released[0]}
-    try:
-        _blocks.set({**outer, (pool, name): block})
-        yield
-        claim.check_if_known()
-        is_normal = True
-    except GeneratorExit:  # The block is in a generator that was closed early.
-        is_normal = True
-        raise
-    finally:
-        if pid == getpid():
-            block.is_released[0] = is_normal
-        # Blocks need not end in reverse order, or in the context in which they began.
-        blocks = {key: each for key, each in current().items() if each is not block}
-        if hidden := outer.get((pool, name)):
-            blocks.setdefault((pool, name), hidden)
-        _blocks.set(blocks)
-
-
-@contextmanager
 def joined(blocks: Blocks) -> Iterator[None]:
     """Also enter the blocks that another context is in. The blocking client's threads do this."""
     with ExitStack() as stack:
         for (pool, name), block in blocks.items():
             if current().get((pool, name)) is not block:
-                stack.enter_context(fenced(pool, name, block.claim))
+                stack.enter_context(Block(pool, name, block.claim))
         yield
 
 

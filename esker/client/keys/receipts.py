@@ -21,7 +21,15 @@ from esker.client.runtime import seams
 from esker.client.runtime.backoff import pauses
 from esker.client.transport.channel import Channel
 from esker.protocol import rpcs
-from esker.protocol.messages import TxnRequest
+from esker.protocol.messages import (
+    Compare,
+    CompareResult,
+    CompareTarget,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 
 _TTL = 180
 """An outage has to end within the last two thirds of this, or the outcome stays unknown."""
@@ -69,15 +77,11 @@ async def commit(
 def _with_receipt(request: TxnRequest, lease: Grant, value: bytes = b"") -> TxnRequest:
     """Extend a transaction to write the receipt last, or else to read it last."""
     key = b".esker/receipts/%x" % lease.id
-    receipt = op.txn(
-        when=[op.version(key) == lease.receipts],
-        then=[op.put(key, value, lease=lease)],
-        otherwise=[op.get(key)],
-    )
+    is_expected = Compare(CompareResult.EQUAL, CompareTarget.VERSION, key, lease.receipts)
     return TxnRequest(
-        [*receipt.compare, *request.compare],
-        [*request.success, *receipt.success],
-        [*request.failure, *receipt.failure],
+        [is_expected, *request.compare],
+        [*request.success, RequestOp(request_put=PutRequest(key, value, lease.id))],
+        [*request.failure, RequestOp(request_range=RangeRequest(key))],
     )
 
 

@@ -97,8 +97,12 @@ class Session:
     def check(self) -> None:
         if self.home.is_inherited:
             raise self.lost(f"lease {self.grant.id:x} belongs to the parent process")
-        if self.reason or self._seconds_left <= 0:
+        if self.is_lost:
             raise self.error() from self._cause
+
+    @property
+    def is_lost(self) -> bool:
+        return bool(self.reason) or self._seconds_left <= 0
 
     def error(self) -> LeaseLost:
         return self.lost(f"lease {self.grant.id:x} was lost: {self.reason or _LATE}")

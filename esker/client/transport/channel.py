@@ -248,6 +248,8 @@ def _needs_leader(rpc: Rpc[Any, Any], request: object) -> bool:
 def _is_serializable(request: object) -> bool:
     """Return whether a member can serve a read from its own data."""
     if isinstance(request, TxnRequest):
-        ops = (*request.success, *request.failure)
-        return bool(ops) and all(_is_serializable(op.request_range) for op in ops)
+        for op in (ops := (*request.success, *request.failure)):
+            if not (op.request_range and op.request_range.serializable):
+                return False
+        return bool(ops)
     return isinstance(request, RangeRequest) and request.serializable

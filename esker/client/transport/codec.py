@@ -106,7 +106,7 @@ def _conversion(field: Field) -> Callable[[Any, Any], Any] | None:
     if field.of is KeyValue:  # Without a Python call for each, a list of them takes half as long.
         get = _values_of(fields_of(KeyValue))
         if field.repeated:
-            return lambda values, _: list(starmap(KeyValue, map(get, values[:])))
+            return lambda values, _: list(starmap(KeyValue, map(get, values[:]))) if values else []
         return lambda value, parsed: KeyValue(*get(value)) if parsed.HasField(field.name) else None
     convert = _converter(field)
     if field.repeated:
@@ -125,15 +125,19 @@ def _converter(field: Field) -> Convert | None:
         case FieldKind.MESSAGE:
             return _copier(field.of)
         case FieldKind.CHOICE:
-            return lambda parsed: _copy_choice(field.of, parsed)
+            return _chooser(field.of)
         case FieldKind.ENUM if field.of is EventType:
             return EventType
     return None
 
 
-def _copy_choice(wrapper: type, parsed: Any) -> Any:
-    """Return the one response that a transaction's `ResponseOp` holds."""
-    for field in fields_of(wrapper):
-        if parsed.HasField(field.name):
-            return _copier(field.of)(getattr(parsed, field.name))
-    raise ValueError(f"an empty {wrapper.__name__}")
+def _chooser(wrapper: type) -> Convert:
+    """Return a function that copies the one response in a transaction's `ResponseOp`."""
+    types = {field.number: field.of for field in fields_of(wrapper)}
+
+    def copy(parsed: Any) -> Any:
+        for field, value in parsed.ListFields():
+            return _copier(types[field.number])(value)
+        raise ValueError(f"an empty {wrapper.__name__}")
+
+    return copy

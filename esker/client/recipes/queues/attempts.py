@@ -213,7 +213,7 @@ class Attempt:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the block was interrupted although its worker goes on."""
+        """Whether the block was interrupted although its worker is not stopping."""
         return self._lost is not None and not self._consumer.is_draining
 
     def _stop_interrupting(self) -> bool:

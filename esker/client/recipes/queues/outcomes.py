@@ -101,7 +101,7 @@ def given_back(job: Stored) -> Move:
 
 
 def lost(job: Stored, attempt: AttemptInfo, *, is_isolated: bool) -> Move:
-    """A job in a process of its own can rarely kill its worker, so it is not suspected at once."""
+    """A job in a process of its own can rarely kill its worker, so one loss is no evidence."""
     attempt = attempt._replace(error_type=_type_name(JobLost), error=WORKER_LOST)
     record = _charged(job.record, attempt, crashes=job.record.crashes + 1)
     is_suspect = record.crashes > 1 or not is_isolated

@@ -401,7 +401,7 @@ class Planner(Generic[Waiting]):
 
 
 def _allows_claim(held: Held) -> bool:
-    """A job that is ready again at once has to be listed first, or later ones would overtake it."""
+    """A job that returns without a delay must be listed first, or later ones would overtake it."""
     outcome = held.outcome
     if isinstance(outcome, Move) and not outcome.is_burial and outcome.entry.list != LATER:
         return False

@@ -162,15 +162,14 @@ class Queue:
         if not (isinstance(concurrency, int) and concurrency >= 1):
             raise ValueError(f"`concurrency` must be a whole number from 1 up, not {concurrency!r}")
         terms = Terms(ttl, max_attempts, retry_after).checked()
-        role, running = (
-            Role(ttl, is_isolated, worker=object()),
-            self._shared.consumers.get().running,
-        )
+        role, consumers = Role(ttl, is_isolated, worker=object()), self._shared.consumers.get()
+        key = self._consumer_key(role)
+        find = partial(self._consumer_at, consumers, key, role)
         worker = Worker(
             self._layout.name,
             call,
-            take=partial(self._attempt, role, terms, None),
-            consumer=partial(running.get, self._consumer_key(role)),
+            take=partial(Attempt, self._kv, self._layout.name, find, terms, None),
+            consumer=partial(consumers.running.get, key),
             is_closed=lambda: self._shared.is_closed,
         )
         await worker.run(concurrency, drain)
@@ -203,18 +202,19 @@ class Queue:
             JobLost: The claim was lost or the job removed, and the block canceled at its current
                 `await`.
         """
-        return self._attempt(Role(ttl), Terms(ttl, max_attempts, retry_after).checked(), wait)
+        terms, role = Terms(ttl, max_attempts, retry_after).checked(), Role(ttl)
 
-    def _attempt(self, role: Role, terms: Terms, wait: float | None) -> Attempt:
-        return Attempt(self._kv, self._layout.name, partial(self._consumer, role), terms, wait)
+        def find() -> Consumer:
+            return self._consumer_at(self._shared.consumers.get(), self._consumer_key(role), role)
+
+        return Attempt(self._kv, self._layout.name, find, terms, wait)
 
     def _consumer_key(self, role: Role) -> Hashable:
         return self._layout.name, role, self._kv.view_key
 
-    def _consumer(self, role: Role) -> Consumer:
+    def _consumer_at(self, consumers: _Consumers, key: Hashable, role: Role) -> Consumer:
         if self._shared.is_closed:
             raise Error("the client is closed")
-        consumers, key = self._shared.consumers.get(), self._consumer_key(role)
         if (consumer := consumers.running.get(key)) is None:
             consumer = consumers.running[key] = Consumer(
                 self._kv,
@@ -259,7 +259,7 @@ class Queue:
     async def remove(self, id: str) -> bool:
         """Delete the jobs and the dead letters with this ID, and return whether there were any.
 
-        A running job is fenced off at once. Its worker then interrupts it, and deletes it.
+        A running job is fenced off immediately. Its worker then interrupts and deletes it.
         """
         return await lookup.remove(self._kv, self._layout, self._shared.expiry, id)
 
