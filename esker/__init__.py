@@ -21,6 +21,8 @@ installed esker claims only one top-level package name.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+import esker.started as _started  # noqa: F401 - it notes the time
+
 __all__ = ["connect", "connect_blocking"]
 
 if TYPE_CHECKING:

@@ -1,8 +1,16 @@
 """What programs and their supervisor say on the control socket, in lines of JSON.
 
-A program sends one `Launch`, or `null` if it only asks. It then receives `{"state": State}`, at
-once and after every change. The oldest program also gets `{"log": [level, text]}`. The reply to
-`null` also has the member's `"launch"`, from which `esker recover` takes its settings.
+    program                          supervisor
+    null                       ──►
+                               ◄──   {"state": State, "launch": Launch}
+    Launch                     ──►
+                               ◄──   {"state": State}, at once and after every change
+                               ◄──   {"log": [level, text]}, to the oldest connection
+                               ◄──   {"check": [port, ...]}, to a newer program with other settings
+    {"checked": error or ""}   ──►   refuses it, or leaves the directory to it
+
+A forked child and `esker recover` only ask, with `null`. The program that has started the
+supervisor begins with its `Launch`. All others send only its `summary`.
 
 The two sides may be of different releases, so both ignore the fields that they do not know.
 """
@@ -11,6 +19,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,17 +30,39 @@ from esker.protocol.unix_sockets import SERVE_FOLDER
 class Launch(NamedTuple):
     """How a program would run the member.
 
-    - `since`: when it began to serve, on the monotonic clock.
+    - `since`: when the program started, on the monotonic clock, which containers share.
     - `identity`: equal for two launches if a member need not restart to change between them.
     - `environment`: all its variables, including any secret.
+    - `called_at`: when it called `serve`, or 0 if it does not replace a running member.
     """
 
     since: float
     identity: str
     flags: dict[str, str]
-    command: Sequence[str]
-    environment: dict[str, str]
-    cwd: str
+    command: Sequence[str] = ()
+    environment: Mapping[str, str] = {}
+    cwd: str = "/"
+    called_at: float = 0.0
+
+    @property
+    def rank(self) -> tuple[float, float]:
+        """The newest program has the highest."""
+        return self.since if self.called_at else 0.0, self.called_at
+
+    @property
+    def ports(self) -> list[str]:
+        urls = (text for name, text in self.flags.items() if name.startswith("listen-"))
+        return re.findall(r":(\d+)", ",".join(urls))
+
+    @property
+    def directory(self) -> str:
+        """The release in `cwd` may have been pruned, or be closed to the member's user."""
+        return self.cwd if os.access(self.cwd, os.X_OK) else "/"
+
+    def summary(self) -> Launch:
+        """Leave out all paths and variables, which mean nothing in another container."""
+        name = {"name": self.flags["name"]}
+        return Launch(self.since, self.identity, name, called_at=self.called_at)
 
 
 class State(NamedTuple):
@@ -40,7 +71,7 @@ class State(NamedTuple):
     - `pid`: that of the member, or 0 while it is down.
     - `is_listening`, `is_ready`, `others`, `problem`: see `node.runtime.lifeline.Progress`.
     - `error`: why its last start failed, until one succeeds.
-    - `is_refused`: the error is this program's, and final.
+    - `is_refused`: the error is this program's, which has to leave.
     """
 
     pid: int = 0

@@ -36,12 +36,6 @@ class RestartLoop:
         """Whether the next step starts the member."""
         return self._start_at is not None and time.monotonic() >= self._start_at
 
-    def reset(self) -> None:
-        """Forget the failures so far, and skip any delay that has begun."""
-        self._delay = BACKOFF_INITIAL_SECONDS
-        if self._start_at is not None:
-            self._start_at = 0.0
-
     def step(self) -> None:
         if self.is_due:
             self._started_at, self._start_at = time.monotonic(), None

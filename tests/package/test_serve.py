@@ -22,6 +22,7 @@ import esker
 from esker.client import rpcs
 from esker.process.embedded import EmbeddedMember
 from tests.cluster.harness import ROOT, free_port, wait_until
+from tests.package.programs import is_running, status_of
 
 Program = subprocess.Popen[str]
 
@@ -59,18 +60,6 @@ def program(tmp_path: Path) -> Iterator[Callable[..., Program]]:
 
 def member_of(program: Program) -> int:
     return int(program.stdout.readline())
-
-
-def status_of(pid: int) -> list[str]:
-    """A process's state, its parent's pid, and so on."""
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-
-
-def is_running(pid: int) -> bool:
-    try:
-        return status_of(pid)[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 def three(root: Path) -> list[EmbeddedMember]:

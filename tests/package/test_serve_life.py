@@ -16,10 +16,9 @@ from pathlib import Path
 import pytest
 
 import esker
-from esker.client import LockBusy, Rejected, messages, op, rpcs
+from esker.client import LockBusy, messages, rpcs
 from tests.cluster.harness import ROOT, free_port, wait_until
 from tests.docs.pages import steps
-from tests.package.test_serve import is_running
 
 SECRET, NEWER = "s" * 32, "n" * 32
 
@@ -85,48 +84,11 @@ def test_a_secret_closes_the_ports_and_changes_one_replica_at_a_time(tmp_path) -
         assert eskerctl(*health, "--command-timeout=1s", ESKER_SECRET=SECRET).returncode
 
 
-def test_the_member_follows_the_newest_program(tmp_path) -> None:
-    large = [op.put(str(number), "") for number in range(10)]
-    with esker.serve(tmp_path, max_txn_ops=9) as old, old.connect_blocking() as kv:
-        first = old.pid
-        with esker.serve(tmp_path, max_txn_ops=9) as same:
-            assert same.pid == first
-        with kv.lock("held"), esker.serve(tmp_path) as new:
-            assert not is_running(first)
-            assert kv.txn(then=large)
-            second = new.pid
-        wait_until("the older settings are back", lambda: old.pid not in (0, second))
-        with pytest.raises(Rejected, match="too many operations"):
-            kv.txn(then=large)
-
-
-@pytest.mark.parametrize(
-    ("arguments", "cause"),
-    [({"name": "b"}, "serves it as 'a'"), ({"name": "a", "no_such_flag": 1}, "unknown flag")],
-)
-def test_a_newer_program_that_cannot_work_does_no_harm(tmp_path, arguments, cause) -> None:
-    with esker.serve(tmp_path, name="a") as member, member.connect_blocking() as kv:
-        with pytest.raises(esker.ServeError, match=cause):
-            esker.serve(tmp_path, **arguments).start()
-        member.ready_blocking(60)
-        kv.put("color", "red")
-
-
-def test_a_pruned_release_takes_nothing_with_it(tmp_path) -> None:
-    (release := tmp_path / "release").symlink_to(sys.prefix)
-    python, data = release / Path(sys.executable).relative_to(sys.prefix), tmp_path / "kv"
-    code = f"import esker; esker.serve({str(data)!r}).start(); print(flush=True); input()"
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([python, "-c", code], cwd=ROOT, **pipes) as old:
-        old.stdout.readline()
-        with esker.serve(data) as member, member.connect_blocking(retry_timeout=60) as kv:
-            old.kill()
-            release.unlink()
-            saved = eskerctl("--endpoints=./kv", "snapshot", "save", "backup.db", cwd=tmp_path)
-            assert saved.returncode == 0, saved.stderr
-            os.kill(member.pid, signal.SIGKILL)
-            assert kv.get("color") is None
-    assert "no program serves" in eskerctl(f"--endpoints={data}", "get", "color").stderr
+def test_tools_reach_it_by_its_directory(tmp_path) -> None:
+    with esker.serve(tmp_path / "kv"):
+        saved = eskerctl("--endpoints=./kv", "snapshot", "save", "backup.db", cwd=tmp_path)
+        assert saved.returncode == 0, saved.stderr
+    assert "no program serves" in eskerctl("--endpoints=./kv", "get", "a", cwd=tmp_path).stderr
 
 
 def test_it_starts_under_a_server_that_embeds_python_and_beside_a_backport(tmp_path) -> None:
