@@ -118,8 +118,8 @@ install_compiler() { debian cc gcc libc6-dev && debian python3-config python3-de
 
 install_etcd() { debian etcd etcd-server && debian etcdctl etcd-client; }
 
-# Encrypted files must open without esker. The manual searches the audit log with jq.
-install_file_tools() { debian age age && debian zstd zstd && debian jq jq; }
+# Encrypted files must open without esker. The manual rotates the audit log with logrotate.
+install_file_tools() { debian age age && debian zstd zstd && debian logrotate logrotate; }
 
 # tests/unit/objects reads the descriptors that the program embeds until 1.34.
 install_kube_apiserver() {

@@ -167,10 +167,20 @@ class Store(StoreState):
             self._observer(txn)
 
     def observe(self, write_ended: Callable[[WriteTxn], None]) -> None:
-        """Set the store's only observer. It is called after each transaction that changes
+        """Set the store's observer. It is called after each transaction that changes
         something, once that revision is current.
         """
         self._observer = write_ended
+
+    def also_observe(self, write_ended: Callable[[WriteTxn], None]) -> None:
+        """Add a second observer, at no cost to a store that has only one."""
+        first = self._observer
+
+        def both(txn: WriteTxn) -> None:
+            first(txn)
+            write_ended(txn)
+
+        self._observer = both
 
     # Compaction
 

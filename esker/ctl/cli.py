@@ -43,6 +43,7 @@ _PROBE_SECONDS = 1.0
 
 COMMANDS = {
     "alarm": ("maintenance:alarm", "List and disarm alarms."),
+    "audit": ("audit:audit", "Say who changed a key, from the members' audit logs."),
     "auth": ("auth:auth", "Enable or disable authentication."),
     "backup": ("backup:backup", "Back up continuously, and restore to a point in time."),
     "check": ("check:check", "Check the cluster's performance under load."),

@@ -7,6 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from esker.node.config import values
+from esker.node.config.settings import STANDARD_OUTPUT
 from esker.protocol.unix_sockets import NO_PEER_URL, url_in
 
 _OWN_FLAGS = ("config-file", "log-format", "log-outputs")
@@ -20,6 +21,8 @@ def member_flags(
     """The member always listens on its directory's socket, after any other client URLs."""
     if own := [flag for flag in _OWN_FLAGS if flag in given]:
         raise ValueError(f"an embedded member does not take --{own[0]}")
+    if given.get("audit-log") in STANDARD_OUTPUT:
+        raise ValueError("an embedded member has no standard output. Give audit_log a file")
     flags = {"name": name} | _peer_flags(name, peers, given)
     listen, private = values.words(given.get("listen-client-urls", "")), url_in(directory)
     host = urlsplit(flags["initial-advertise-peer-urls"]).hostname or "localhost"

@@ -9,7 +9,7 @@ from itertools import combinations
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from esker.node.config.settings import NodeConfig
+from esker.node.config.settings import STANDARD_OUTPUT, NodeConfig
 from esker.node.net.tls_expiry import WARNING_SECONDS, format_time
 from esker.node.runtime.logs import STREAMS
 
@@ -33,7 +33,7 @@ def on_flags(config: NodeConfig) -> Iterator[Verdict]:
 def _unwritable_logs(config: NodeConfig) -> Iterator[str]:
     """Opening them would create them."""
     files = [("--log-outputs", path) for path in config.log_outputs if path not in STREAMS]
-    if config.audit_log:
+    if config.audit_log not in ("", *STANDARD_OUTPUT):
         files.append(("--audit-log", config.audit_log))
     for flag, path in files:
         existing = path if os.path.exists(path) else os.path.dirname(os.path.abspath(path))

@@ -1,4 +1,4 @@
-"""The lines of `--audit-log`: one for each write, administrative call and login of a client.
+"""The audit log's lines about calls: one for each write, administrative call and login of a client.
 
 As in `call_log`, a line is built only from the fields that are named here, so it cannot hold a
 value or a password. docs/audit-log.md has the format.
@@ -19,6 +19,7 @@ from esker.node.activity.call_log import (
     error_text,
     is_administrative,
 )
+from esker.node.api.audit_keys import as_text
 from esker.node.apply.responses import Unchanged
 from esker.node.traffic.keys import operations
 from esker.protocol import errors
@@ -26,10 +27,8 @@ from esker.protocol import messages as m
 from esker.protocol.rpcs import RPCS
 from esker.protocol.status import MalformedMessage, MessageTooLarge
 
-KEY_BYTES_MAX: Final = 1024
-"""A longer key is cut, because even a client that is denied can send a megabyte."""
 REJECTED_KEYS_MAX: Final = 16
-"""For the same reason, a call that has changed nothing lists only so many keys."""
+"""A call that has changed nothing lists only so many keys, because any client can send it."""
 
 _WRITES: Final = frozenset(
     (
@@ -55,10 +54,15 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Audit:
-    """`write` takes a line, and must not block. `is_user` tells whether a user exists."""
+    """`write` takes a line, and must not block. `member` is this member's name, and `is_user` tells
+    whether a user exists.
+    """
 
-    def __init__(self, write: Callable[[bytes], None], is_user: Callable[[str], bool]) -> None:
+    def __init__(
+        self, write: Callable[[bytes], None], member: str, is_user: Callable[[str], bool]
+    ) -> None:
         self._write = write
+        self._member = member
         self._is_user = is_user
 
     def record(self, call: Call, result: object) -> None:
@@ -66,7 +70,8 @@ class Audit:
         method, request = call.method, call.request
         line: Fields = {
             "time": datetime.now(UTC),
-            "user": _name(call.user),
+            "member": self._member,
+            "user": user_text(call.user),
             "client": call.account.peer,
             "method": method,
             "result": "ok",
@@ -80,33 +85,21 @@ class Audit:
         elif method == _LOGIN:
             # A name that nobody has may be a password that was typed into the wrong field.
             name = getattr(request, "name", "")
-            line["user"] = _name(name) if self._is_user(name) else ""
+            line["user"] = user_text(name) if self._is_user(name) else ""
         elif is_administrative(request):
             line.update({k: v for k, v in administrative_fields(request, result).items() if v})
         else:
             return
         if isinstance(result, Exception):
             line["result"], line["error"] = _outcome(result), error_text(call, result)
+            if line["result"] == "unknown" and call.proposal is not None:
+                line["proposal"] = f"{call.proposal:x}"  # A revision may name it later.
         elif revision := getattr(result, "revision", 0):
             line["revision"] = revision
         self._write(_encode(line) + b"\n")
 
 
-def as_text(key: bytes) -> str:
-    r"""Return a key as text that is safe to print. Unless it is that already, and has no backslash,
-    it is escaped as in a Python bytes literal.
-
-    >>> print(as_text(b"caf\xc3\xa9"), as_text(b"\xff \\ \n"))
-    café \xff \\ \n
-    """
-    head = key[:KEY_BYTES_MAX]
-    text = head.decode("utf-8", "surrogateescape")
-    if "\\" in text or not text.isprintable():
-        text = repr(head)[2:-1]
-    return text + "..." if len(key) > KEY_BYTES_MAX else text
-
-
-def _name(user: str) -> str:
+def user_text(user: str) -> str:
     return user if user.isprintable() else ascii(user)[1:-1]
 
 

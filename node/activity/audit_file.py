@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import select
 import stat
 import threading
 import time
@@ -20,6 +21,7 @@ from datetime import UTC, datetime
 import msgspec
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from esker.node.config.settings import STANDARD_OUTPUT
 from esker.node.runtime.logs import reason
 
 log = logging.getLogger("esker.audit")
@@ -44,6 +46,7 @@ class AuditFile:
     def __init__(self, path: str) -> None:
         self.lost = 0
         self._path = path
+        self._is_stream = path in STANDARD_OUTPUT
         self._lines: deque[bytes] = deque()
         self._added = self._written = self._reported = 0
         self._batch, self._done = b"", 0
@@ -117,6 +120,8 @@ class AuditFile:
 
     def _open(self) -> int:
         """A crash or a full disk may have cut the last line short. The next must not join it."""
+        if self._is_stream:
+            return os.dup(1)  # Under journald it is a socket, which cannot be opened by its path.
         descriptor = os.open(self._path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
         with suppress(OSError):  # It is empty, a pipe, or on a full disk.
             if os.pread(descriptor, 1, os.fstat(descriptor).st_size - 1) != b"\n":
@@ -124,6 +129,8 @@ class AuditFile:
         return descriptor
 
     def _follow_rotation(self) -> None:
+        if self._is_stream:
+            return
         with suppress(FileNotFoundError):
             if os.path.samestat(os.stat(self._path), os.fstat(self._descriptor)):
                 return
@@ -147,10 +154,18 @@ class AuditFile:
 
     def _finish_batch(self) -> None:
         while self._done < len(self._batch):
-            self._done += os.write(self._descriptor, memoryview(self._batch)[self._done :])
+            rest = memoryview(self._batch)[self._done : self._end_of_write()]
+            self._done += os.write(self._descriptor, rest)
             self._sync_at = self._sync_at or time.monotonic() + SYNC_SECONDS
         self._written += len(self._batch)
         self._batch, self._done = b"", 0
+
+    def _end_of_write(self) -> int:
+        """The ordinary log may share a pipe, and would end up in the middle of a large write."""
+        batch, done = self._batch, self._done
+        if not self._is_stream:
+            return len(batch)
+        return batch.rfind(b"\n", done, done + select.PIPE_BUF) + 1 or batch.index(b"\n", done) + 1
 
     def _sync(self) -> None:
         self._sync_at = None

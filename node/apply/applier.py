@@ -182,6 +182,11 @@ class Applier:
             **dict.fromkeys(auth.operations, self._auth),
         }
 
+    @property
+    def entry_data(self) -> bytes:
+        """The entry that is being applied."""
+        return self._entry.data
+
     def restore(self, store: Store) -> None:
         """Adopt `store` after a restart or a snapshot, and reload the other tables."""
         store.counts, self.store = self.store.counts, store

@@ -32,6 +32,8 @@ ADOPTING = "adopting"
 """The subdirectory of the data directory in which `node.storage.adoption` works."""
 DEFAULT_TOKEN = "etcd-cluster"
 LOCAL_PEER = ("http://localhost:2380",)
+STANDARD_OUTPUT = ("stdout", "/dev/stdout")
+"""The values of --audit-log that name no file."""
 LOCAL_CLIENT = ("http://localhost:2379",)
 
 
@@ -349,7 +351,9 @@ class NodeConfig:
         values.words, ("default",), "stderr (the default), stdout, or file paths"
     )
     audit_log: str = _log(
-        str, "", "file that gets a JSON line for each write, administrative call and login"
+        str,
+        "",
+        "file, or stdout, for JSON lines about changes, administrative calls and logins",
     )
     enable_log_rotation: bool = _log(
         values.boolean, False, "rotate the log file when it reaches its maximum size"

@@ -14,6 +14,7 @@ from itertools import chain
 from math import inf
 
 from esker.node.activity.audit import Audit
+from esker.node.activity.audit_changes import ChangeAudit
 from esker.node.activity.audit_file import AuditFile
 from esker.node.activity.call_log import CallLog
 from esker.node.activity.observer import Observer
@@ -73,6 +74,7 @@ class ClientPort:
     tasks: RequestTasks
     history: History
     read: Callable[[float], Reading]
+    changes: ChangeAudit | None
 
     async def start(
         self, urls: Sequence[str], tls: Tls | None = None, *, metrics_only: bool = False
@@ -88,6 +90,8 @@ class ClientPort:
     async def stop(self, grace: float = 5.0) -> None:
         await self.http.stop(grace)
         await self.tasks.stop()
+        if self.changes is not None:
+            self.changes.finish()
 
 
 def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> ClientPort:
@@ -95,7 +99,10 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
     config, consensus, access, replica = parts.config, parts.consensus, parts.access, parts.replica
     loop, applier, watches = asyncio.get_running_loop(), replica.applier, parts.watches
     tasks, log = RequestTasks(parts.scheduler), CallLog(config, parts.driver.wal.longest_wait)
-    audit = Audit(audit_file.add, applier.auth.has_user) if audit_file is not None else None
+    audit = changes = None
+    if audit_file is not None:
+        audit = Audit(audit_file.add, config.name, applier.auth.has_user)
+        changes = ChangeAudit(audit_file.add, config.name, replica)
     observer = Observer(log, parts.scheduler, parts.histograms.requests, audit)
 
     def metrics() -> bytes:
@@ -109,7 +116,7 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
     lease = LeaseService(
         consensus, revision, access, applier.lessor, parts.leases, checkpoint=tasks.checkpoint
     )
-    claims = Claims(consensus, kv, watches)
+    claims = Claims(consensus, kv, watches, tasks.current_call)
     maintenance = MaintenanceService(
         consensus,
         replica,
@@ -128,11 +135,13 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
         maintenance=maintenance,
         any_member=MemberMaintenance(consensus, maintenance, parts.other_members),
         describe=DescribeService(),
-        jobs=JobService(lambda user: Sniffer(clients, lambda _: user)),
+        jobs=JobService(
+            lambda user, peer: Sniffer(clients, lambda _: user, peer), tasks.current_call
+        ),
         times=TimesService(parts.revision_times, revision),
         top=TopService(observer, consensus.member_id, applier.members, parts.other_members),
         auth=AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint),
-        lock=LockService(kv, claims),
+        lock=LockService(claims),
         election=ElectionService(access, claims, watches),
         txn_ops_max=config.max_txn_ops,
     )
@@ -169,7 +178,7 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
     unlimited = Connections(sys.maxsize, parts.budget, now, lambda: False)
     scrapers = Site(unlimited, parts.scheduler, pages.for_monitors, grpc=GrpcRules(calls, []))
     reading = partial(read, replica, parts.histograms, counters, observer)
-    return ClientPort(HttpServer(clients, scrapers), calls, api, tasks, history, reading)
+    return ClientPort(HttpServer(clients, scrapers), calls, api, tasks, history, reading, changes)
 
 
 def _grpc_rules(config: NodeConfig, calls: Calls, codec: ProtobufCodec) -> GrpcRules:

@@ -188,6 +188,7 @@ class Consensus(Feature):
         if isinstance(done, TimedDone):
             call = done
             call.proposed, call.executing = now, None
+            call.proposal = request_id
         if caller is not None and caller.user:
             done = self._retry_on_auth_change(request, done, caller)
         self._proposals.register(request_id, request, done, deadline, call, size=size)

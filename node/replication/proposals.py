@@ -100,6 +100,11 @@ class Proposals:
         waiting = self._waiting.get(request_id)
         return None if waiting is None else waiting.request
 
+    def call_of(self, request_id: int) -> TimedDone | None:
+        """The call of a waiting proposal, or None."""
+        waiting = self._waiting.get(request_id)
+        return None if waiting is None else waiting.call
+
     def take(self, request_id: int) -> Proposal | None:
         """Remove a proposal and return it, or None if it is not waiting."""
         proposal = self._waiting.get(request_id)

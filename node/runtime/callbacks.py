@@ -27,17 +27,33 @@ class TimedDone:
     code that it is passed to sets them, on the loop's clock. A wrapper around it hides them.
 
     - `proposed`: when the request was handed to Raft. None for a read.
+    - `proposal`: the request ID that it got then.
     - `executing`: when its execution began. None if it was not executed, or read a single key.
     """
 
-    __slots__ = ("executing", "proposed")
+    __slots__ = ("executing", "proposal", "proposed")
 
     def __init__(self) -> None:
         self.proposed: float | None = None
+        self.proposal: int | None = None
         self.executing: float | None = None
 
     def __call__(self, result: object) -> None:
         raise NotImplementedError
+
+
+class Relay(TimedDone):
+    """Completes one step of a longer `call`, so that the audit log can name that call's client."""
+
+    def __init__(self, call: TimedDone, done: Done) -> None:
+        super().__init__()
+        self.call = call
+        self._done = done
+
+    def __call__(self, result: object) -> None:
+        if self.proposal is not None:
+            self.call.proposal = self.proposal
+        self._done(result)
 
 
 async def wait_for_result(start: Callable[[Done], object]) -> Any:

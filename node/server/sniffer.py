@@ -26,17 +26,22 @@ endpoints, and eskerctl can explain it.
 class Sniffer(ClientConnection):
     """The first protocol of every client connection.
 
-    `user_of(transport)` returns the user named by the client certificate, or "".
+    `user_of(transport)` returns the user named by the client certificate, or "". `peer` replaces
+    the client's address in the logs.
     """
 
-    __slots__ = ("_data", "_site", "_user_of")
+    __slots__ = ("_data", "_peer", "_site", "_user_of")
 
     def __init__(
-        self, site: Site, user_of: Callable[[asyncio.BaseTransport], str] = lambda _: ""
+        self,
+        site: Site,
+        user_of: Callable[[asyncio.BaseTransport], str] = lambda _: "",
+        peer: str = "",
     ) -> None:
         super().__init__(site.connections)
         self._site = site
         self._user_of = user_of
+        self._peer = peer
         self._data = b""
 
     def refuse(self) -> None:
@@ -83,6 +88,8 @@ class Sniffer(ClientConnection):
     def _switch_to(self, successor: ClientConnection) -> None:
         data, self._data = self._data, b""
         self.hand_over(successor)
+        if self._peer:
+            successor.account.peer = self._peer
         successor.data_received(data)
 
     def _read_timeout(self) -> float:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -23,7 +24,7 @@ from esker.node.apply.requests import CLUSTER, Caller
 from esker.node.apply.schema import INT64_MAX
 from esker.node.kv.watches import Watches
 from esker.node.replication.consensus import Consensus
-from esker.node.runtime.callbacks import wait_for_result
+from esker.node.runtime.callbacks import Done, Relay, TimedDone, wait_for_result
 from esker.node.services.kv import Kv
 from esker.protocol import errors
 from esker.protocol.kv import SortOrder, SortTarget
@@ -31,6 +32,7 @@ from esker.protocol.messages import (
     Compare,
     CompareTarget,
     DeleteRangeRequest,
+    DeleteRangeResponse,
     LeaseGrantRequest,
     LeaseRevokeRequest,
     PutRequest,
@@ -69,9 +71,19 @@ class Claim(NamedTuple):
 
 
 class Claims:
-    """The queue operations that locks and elections share."""
+    """The queue operations that locks and elections share.
 
-    def __init__(self, consensus: Consensus, kv: Kv, watches: Watches) -> None:
+    `current_call()` returns the client's call that the running task serves.
+    """
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        kv: Kv,
+        watches: Watches,
+        current_call: Callable[[], TimedDone | None] = lambda: None,
+    ) -> None:
+        self._current_call = current_call
         self._consensus = consensus
         self._kv = kv
         self._watches = watches
@@ -91,6 +103,7 @@ class Claims:
         oldest = RequestOp(request_range=oldest_of(name))
         request = TxnRequest([absent], [put, oldest], [existing, oldest])
         result: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        call = self._current_call()
 
         def claimed() -> Claim:
             response = result.result()
@@ -101,9 +114,9 @@ class Claims:
 
         def withdraw(_result: object) -> None:
             with suppress(errors.ApplyError):
-                self._withdraw(claimed())
+                self._withdraw(claimed(), call)
 
-        self._kv.txn(request, caller, result.set_result)
+        self._kv.txn(request, caller, _for(call, result.set_result))
         try:
             await asyncio.shield(result)
         except asyncio.CancelledError:
@@ -140,7 +153,7 @@ class Claims:
                 )
         except BaseException:
             # Otherwise later claims would wait for a client that has disconnected.
-            self._withdraw(claim)
+            self._withdraw(claim, self._current_call())
             raise
 
     async def oldest(self, name: bytes, caller: Caller) -> RangeResponse:
@@ -151,8 +164,19 @@ class Claims:
         return response
 
     async def txn(self, request: TxnRequest, caller: Caller) -> TxnResponse:
-        response = await wait_for_result(lambda done: self._kv.txn(request, caller, done))
+        call = self._current_call()
+        response = await wait_for_result(
+            lambda done: self._kv.txn(request, caller, _for(call, done))
+        )
         assert isinstance(response, TxnResponse), response
+        return response
+
+    async def delete(self, key: bytes, caller: Caller) -> DeleteRangeResponse:
+        request, call = DeleteRangeRequest(key), self._current_call()
+        response = await wait_for_result(
+            lambda done: self._kv.delete_range(request, caller, _for(call, done))
+        )
+        assert isinstance(response, DeleteRangeResponse), response
         return response
 
     async def change(self, *watchers: WatchOptions) -> None:
@@ -160,7 +184,7 @@ class Claims:
         with suppress(Compacted):
             await self._watches.internal.first(*watchers)
 
-    def _withdraw(self, claim: Claim) -> None:
+    def _withdraw(self, claim: Claim, call: TimedDone | None) -> None:
         """Delete a claim that this request added, or revoke the lease that was granted for it. If
         that fails, the claim disappears when its lease expires.
         """
@@ -172,10 +196,14 @@ class Claims:
         # Act as the cluster: the user may have lost permission to delete the key, which may be the
         # very reason for the withdrawal.
         if claim.own_lease:
-            self._consensus.propose(LeaseRevokeRequest(claim.lease), done, CLUSTER)
+            self._consensus.propose(LeaseRevokeRequest(claim.lease), _for(call, done), CLUSTER)
         elif claim.added:
             request = while_claimed(claim.key, claim.rev, deletion(claim.key))
-            self._consensus.propose(request, done, CLUSTER)
+            self._consensus.propose(request, _for(call, done), CLUSTER)
+
+
+def _for(call: TimedDone | None, done: Done) -> Done:
+    return done if call is None else Relay(call, done)
 
 
 def _claim(

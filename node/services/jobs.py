@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from esker.node.activity.call_log import Call
 from esker.node.apply.requests import Caller
 from esker.node.runtime import interpreter
 from esker.node.runtime.children import run_child
@@ -30,10 +31,18 @@ JOBS_MAX = 2
 
 
 class JobService:
-    """The handler of Maintenance/Job. `accept(user)` returns the protocol for a connection."""
+    """The handler of Maintenance/Job.
 
-    def __init__(self, accept: Callable[[str], asyncio.Protocol]) -> None:
+    `accept(user, peer)` returns the protocol for a connection that counts as that client's.
+    """
+
+    def __init__(
+        self,
+        accept: Callable[[str, str], asyncio.Protocol],
+        current_call: Callable[[], Call | None],
+    ) -> None:
         self._accept = accept
+        self._current_call = current_call
         self._running = asyncio.Semaphore(JOBS_MAX)
 
     async def run(self, request: JobRequest, caller: Caller) -> JobResponse:
@@ -42,7 +51,10 @@ class JobService:
             raise InvalidArgument("name a job")
         if self._running.locked():
             raise TooManyRequests
-        accept = partial(self._accept, caller.user if caller else "")
+        user, peer = "", ""
+        if call := self._current_call():  # Without authentication, this has a certificate's name.
+            user, peer = call.user, call.account.peer
+        accept = partial(self._accept, caller.user if caller else user, peer)
         listen = asyncio.get_running_loop().create_unix_server
         try:
             with TemporaryDirectory(prefix="esker-") as folder:

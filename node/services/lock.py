@@ -6,15 +6,12 @@ from __future__ import annotations
 
 from esker.node.apply.requests import Caller
 from esker.node.apply.responses import Unchanged
-from esker.node.runtime.callbacks import wait_for_result
 from esker.node.services.claims import Claims
-from esker.node.services.kv import Kv
 from esker.protocol import messages as m
 
 
 class LockService:
-    def __init__(self, kv: Kv, claims: Claims) -> None:
-        self._kv = kv
+    def __init__(self, claims: Claims) -> None:
         self._claims = claims
 
     async def lock(self, request: m.LockRequest, caller: Caller) -> m.LockResponse:
@@ -27,6 +24,5 @@ class LockService:
 
     async def unlock(self, request: m.UnlockRequest, caller: Caller) -> m.RevisionResponse:
         """Delete the client's key, if it exists."""
-        deletion = m.DeleteRangeRequest(request.key)
-        response = await wait_for_result(lambda done: self._kv.delete_range(deletion, caller, done))
+        response = await self._claims.delete(request.key, caller)
         return (m.RevisionResponse if response.deleted else Unchanged)(response.revision)

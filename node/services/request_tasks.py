@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from esker.node.activity.call_log import Call
 from esker.node.apply.requests import Caller
 from esker.node.runtime.callbacks import Cancel, Done, wait_for_callback
 from esker.node.runtime.memory import Hold
@@ -26,7 +27,7 @@ class RequestTasks:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
-        self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._tasks: dict[asyncio.Task[Any], Done] = {}
         self._holds: dict[asyncio.Task[Any] | None, Hold] = {}
 
     def run(self, work: Coroutine[Any, Any, Any], done: Done) -> Cancel:
@@ -52,10 +53,16 @@ class RequestTasks:
             work.close()
 
         task = asyncio.get_running_loop().create_task(run())
-        self._tasks[task] = None
+        self._tasks[task] = done
         self.scheduler.tasks[task] = self.scheduler.client
         task.add_done_callback(ended)
         return task.cancel
+
+    def current_call(self) -> Call | None:
+        """Return the client's call for which the running task works, if any."""
+        task = asyncio.current_task()
+        done = None if task is None else self._tasks.get(task)
+        return done if isinstance(done, Call) else None
 
     def _release(self, task: asyncio.Task[Any] | None) -> None:
         if task in self._holds:

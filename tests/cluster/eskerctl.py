@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import multiprocessing
 import os
 import signal
@@ -11,7 +12,7 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 from tests.cluster.harness import ROOT, Cluster, wait_until
 
@@ -76,6 +77,15 @@ def ok(*arguments: str, at: str, stdin: str = "") -> str:
     done = run(*arguments, at=at, stdin=stdin)
     assert done.code == 0, f"eskerctl {' '.join(arguments)}: {done.err}"
     return done.out
+
+
+def audit(key: str, *files: Path) -> dict[str, Any]:
+    """The answer of `eskerctl audit`, whose exit code must agree with it."""
+    done = run("audit", key, *map(str, files), "--write-out=json")
+    assert done.out, done.err
+    answer = json.loads(done.out)
+    assert done.code == bool(answer["doubt"])
+    return answer
 
 
 def all_of(cluster: Cluster) -> str:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import shutil
-import subprocess
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -21,9 +19,8 @@ from tests.cluster import eskerctl
 from tests.cluster.backups import new_backup
 from tests.cluster.client import ApiError, Client, b64
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import ROOT, Member, wait_until
+from tests.cluster.harness import Member, wait_until
 from tests.cluster.operating import restore
-from tests.docs.pages import steps
 
 SOURCES = pytest.mark.parametrize(
     "source", [pytest.param("data", marks=pytest.mark.gate), "snapshot.db", "backup"]
@@ -305,15 +302,11 @@ def test_the_embedded_member_of_40906767(tmp_path: Path) -> None:
         assert take_all(kv, "mail") == [("fresh", b"fresh", 1)]
 
 
-@pytest.mark.skipif(not shutil.which("jq"), reason="jq is not installed")
 def test_the_audit_log_of_40906767_is_continued(new_cluster: NewCluster, tmp_path: Path) -> None:
-    """The manual's filter finds the lines of both releases."""
     baseline.unpack("40906767", tmp_path, only="audit.log")
     (member,) = new_cluster(1, audit_log=tmp_path / "audit.log").start()
     member.client.put(b"deleted", b"again")
     assert member.stop() == 0
-    (script,) = (s.text for s in steps(ROOT / "docs/audit-log.md") if s.output == "key.jq")
-    command = ["jq", "-cR", "--arg", "key", "deleted", script, tmp_path / "audit.log"]
-    lines = map(json.loads, subprocess.check_output(command).splitlines())
-    found = [(line["method"], line["revision"]) for line in lines]
-    assert found == [("KV/Put", 4), ("KV/DeleteRange", 5), ("KV/Put", 2)]
+    old, new = eskerctl.audit("deleted", tmp_path / "audit.log")["histories"]
+    changes = [(each["revision"], each["action"]) for each in old + new if "action" in each]
+    assert changes == [(4, "put"), (5, "delete"), (2, "put")]

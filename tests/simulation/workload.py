@@ -554,7 +554,7 @@ def _lease(parts: Parts) -> LeaseService:
 
 def _lock(parts: Parts) -> LockService:
     kv = _kv(parts)
-    return LockService(kv, Claims(parts.consensus, kv, parts.watches))
+    return LockService(Claims(parts.consensus, kv, parts.watches))
 
 
 def auth_of(parts: Parts) -> AuthService:

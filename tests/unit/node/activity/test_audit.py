@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import io
 import json
+import math
 import os
 import threading
 from collections.abc import AsyncIterator, Iterator
@@ -16,8 +18,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from esker.ctl.audit.answer import answer_for
+from esker.ctl.audit.lines import read_lines
 from esker.node.activity import audit, audit_file
 from esker.node.activity.audit_file import AuditFile
+from esker.node.api.audit_keys import as_text
 from esker.protocol import messages as m
 from esker.protocol.rpcs import RPCS
 from tests.cluster.client import b64
@@ -34,11 +39,13 @@ class Lines(list[bytes]):
 
     add = list.append
 
-    def take(self, *names: str) -> list[tuple[Any, ...]]:
+    def take(self, *names: str, having: str = "method") -> list[tuple[Any, ...]]:
+        """By default, the lines about calls."""
         text = b"".join(self).decode()
         assert SECRET not in text and VALUE not in text
         self.clear()
-        return [tuple(map(json.loads(line).get, names)) for line in text.splitlines()]
+        lines = map(json.loads, text.splitlines())
+        return [tuple(map(line.get, names)) for line in lines if having in line]
 
 
 @pytest.fixture
@@ -157,7 +164,7 @@ async def test_a_client_that_leaves_is_still_logged(member: LoneMember, lines: L
     call.cancel()
     await eventually(lambda: not member.client_port.http.clients.connections.open)
     member.driver.resume()
-    await eventually(lambda: lines)
+    await eventually(lambda: b"KV/Put" in b"".join(lines))
     assert lines.take("keys", "result") in ([(["quick"], "ok")], [(["quick"], "unknown")])
 
 
@@ -167,9 +174,52 @@ def test_every_call_that_may_change_something_is_covered() -> None:
 
 @given(st.binary(max_size=20) | st.text(max_size=20).map(str.encode), st.binary(max_size=20))
 def test_keys_stay_printable_and_distinct(one: bytes, other: bytes) -> None:
-    text = audit.as_text(one)
-    assert text.isprintable() and (text == audit.as_text(other)) == (one == other)
-    assert audit.as_text(text.encode()) != text or text.encode() == one
+    text = as_text(one)
+    assert text.isprintable() and (text == as_text(other)) == (one == other)
+    assert as_text(text.encode()) != text or text.encode() == one
+
+
+# -- the lines about revisions
+
+
+async def test_a_lock_s_key_has_its_client_while_it_waits(member: LoneMember, lines: Lines) -> None:
+    for lease in (10, 11):
+        await member.ask("/lease/grant", {"ID": lease, "TTL": 60})
+    await member.ask("/lock/lock", {"name": b64(b"lock"), "lease": 10})
+    lines.clear()
+    waiter = asyncio.create_task(member.ask("/lock/lock", {"name": b64(b"lock"), "lease": 11}))
+    await eventually(lambda: lines)
+    ((changes, client),) = lines.take("changes", "client", having="changes")
+    assert changes == [["put", "lock/b"]] and client
+    waiter.cancel()
+    await eventually(lambda: b"delete" in b"".join(lines))
+    assert lines.take("changes", "client", having="changes") == [([["delete", "lock/b"]], client)]
+
+
+async def test_a_write_that_outlasts_its_call_has_its_client(
+    member: LoneMember, lines: Lines
+) -> None:
+    member.driver.applies = False
+    call = asyncio.create_task(member.ask("/kv/put", put(b"late")))
+    await eventually(lambda: member.parts.replica.proposals)
+    member.parts.replica.proposals.expire(math.inf)
+    await call
+    member.driver.resume()
+    last = answer_for(b"late", read_lines(io.BufferedReader(io.BytesIO(b"".join(lines))))).last
+    assert lines.take("result", "client") == [("unknown", last.client)]
+
+
+async def test_a_large_delete_lists_every_key(member: LoneMember, lines: Lines) -> None:
+    keys = [b"%0100d" % number for number in range(1000)]
+    for start in range(0, len(keys), 100):
+        puts = [m.RequestOp(request_put=m.PutRequest(key)) for key in keys[start : start + 100]]
+        await member.change(m.TxnRequest([], puts))
+    lines.clear()
+    await member.change(m.DeleteRangeRequest(b"0", b"1"))
+    member.client_port.changes.finish()
+    assert max(map(len, lines)) < 4096
+    parts = lines.take("changes", having="part")
+    assert [key.encode() for (changes,) in parts for _, key in changes] == keys
 
 
 # -- the file

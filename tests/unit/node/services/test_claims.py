@@ -39,7 +39,7 @@ class Clients:
         parts = member.parts
         kv = Kv(parts.consensus, parts.reader, parts.replica.compactor)
         claims = Claims(parts.consensus, kv, parts.watches)
-        self.locks = LockService(kv, claims)
+        self.locks = LockService(claims)
         self.elections = ElectionService(parts.access, claims, parts.watches)
 
     async def lock(self, lease: int, caller: Caller = None) -> m.LockResponse:

@@ -47,7 +47,7 @@ async def test_a_job_has_the_callers_permissions() -> None:
 
 async def test_jobs_are_limited_and_a_crash_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "COMMAND", ("false",))
-    service = JobService(lambda _: asyncio.Protocol())
+    service = JobService(lambda *_: asyncio.Protocol(), lambda: None)
     calls = [service.run(JobRequest("plan"), None) for _ in range(JOBS_MAX + 1)]
     errors = await asyncio.gather(*calls, return_exceptions=True)
     assert list(map(type, errors)) == [RequestFailed] * JOBS_MAX + [TooManyRequests]
