@@ -12,6 +12,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 from cronsim import CronSim, CronSimError
+from msgspec.structs import replace
 
 from esker.protocol.kv import KeyValue
 
@@ -20,6 +21,15 @@ EPOCH = datetime.fromtimestamp(0, UTC)
 
 _INSTANT = timedelta(microseconds=1)
 _Time = Annotated[datetime, msgspec.Meta(tz=True)]
+_NICKNAMES = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -43,10 +53,14 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
             return cls(every=float(every), offset=float(offset % every))
         if every is not None or offset:
             raise ValueError("`cron` cannot be combined with `every` or `offset`")
+        fields = _NICKNAMES.get(cron.strip(), cron).split() if isinstance(cron, str) else []
         # cronsim also takes a field for seconds, but then repeats a tick when the clocks go back.
-        if not isinstance(cron, str) or len(cron.split()) != 5:
-            raise ValueError(f"`cron` must have five fields, as in '0 3 * * *', not {cron!r}")
-        rule = cls(cron=" ".join(cron.split()), tz="UTC" if tz is None else str(tz))
+        if len(fields) != 5:
+            raise ValueError(
+                f"`cron` must have five fields, as in '0 3 * * *', or be one of "
+                f"{', '.join(_NICKNAMES)}, not {cron!r}"
+            )
+        rule = cls(cron=" ".join(fields), tz="UTC" if tz is None else str(tz))
         try:
             rule.after(EPOCH)
         except CronSimError as error:
@@ -118,19 +132,23 @@ class Position(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def continued(stored: Position | None, rule: Rule, now: datetime) -> Position:
-    """Return the position from which `rule` goes on. It is `stored` if nothing has changed."""
+    """Return the position from which `rule` goes on. It equals `stored` if nothing has changed."""
     if stored is None:
         # An interval starts with the tick of the current period.
         return Position(now, rule, next=rule.after(now - timedelta(seconds=rule.every or 0)))
     last = stored.last
     if stored.rule is None and last is not None and rule.has(last):
         return Position.at_tick(rule, last)
-    # An update of the time zone database can move a tick, just as an edit does.
-    if stored.rule == rule and stored.next is not None and rule.has(stored.next):
-        return stored
+    # The stored zone is never loaded, because an update of the time zone database can drop its
+    # name. Such an update can also move a tick, just as an edit does.
+    old = stored.rule or rule
+    if old.cron:
+        old = replace(old, tz=rule.tz or "UTC")
+    if stored.next is not None and old == rule and rule.has(stored.next):
+        return replace(stored, rule=rule)
     reached = max(now, stored.reached)
     tick = rule.after(reached)
-    if last is not None and _is_repeat(last, stored.rule or rule, tick, rule):
+    if last is not None and _is_repeat(last, old, tick, rule):
         tick = rule.after(tick)
     if (rule, tick) == (stored.rule, stored.next):
         return stored

@@ -85,6 +85,33 @@ def test_a_new_time_zone_database_moves_the_next_tick() -> None:
 
 
 @pytest.mark.parametrize(
+    ("cron", "expected"),
+    [
+        ("@hourly", "10-30 13:00"),
+        ("@daily", "10-31 00:00"),
+        ("@midnight", "10-31 00:00"),
+        ("@weekly", "10-31 00:00"),
+        ("@monthly", "11-01 00:00"),
+        ("0 0 * * 7", "10-31 00:00"),
+        ("5\t4 * nov mon-fri", "11-01 04:05"),
+    ],
+)
+def test_the_times_of_a_crontab(cron: str, expected: str) -> None:
+    assert rule(cron=cron).after(utc("10-30 12:00")) == utc(expected)
+    assert rule(cron="@yearly") == rule(cron="@annually") == rule(cron="0 0 1 1 *")
+
+
+@pytest.mark.parametrize("old_name", ["Europe/Berlin", "Europe/Forgotten"])
+def test_a_zone_with_a_new_name(old_name: str) -> None:
+    old, new = Rule(cron="0 3 * * *", tz=old_name), rule(cron="0 3 * * *", tz="Europe/Oslo")
+    stored = Position(utc("10-20 01:00"), old, utc("10-20 01:00"), next=utc("10-21 01:00"))
+    overdue = continued(stored, new, utc("10-21 01:05"))
+    assert (overdue.rule, overdue.next) == (new, stored.next)
+    later = rule(cron="0 4 * * *", tz="Europe/Oslo")
+    assert continued(stored, later, utc("10-20 01:30")).next == utc("10-21 02:00")
+
+
+@pytest.mark.parametrize(
     "arguments",
     [
         {},
@@ -95,6 +122,7 @@ def test_a_new_time_zone_database_moves_the_next_tick() -> None:
         {"cron": "* * * * *", "offset": 1},
         {"cron": "0 0 3 * * *"},
         {"cron": "61 * * * *"},
+        {"cron": "@reboot"},
         {"cron": "0 0 31 2 *"},
         {"cron": "0 0 */20 * 1#2"},
         {"cron": "* * * * *", "tz": "Berlin"},
