@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import datetime
 from operator import attrgetter
 
@@ -13,6 +14,8 @@ from esker.ctl.inventory.search import Inventory
 from esker.objects.quoting import quoted
 
 _PREFIXES_NAMED = 3
+_TASK = re.compile(rb'\{"task": ?"([^"]{1,500})", ?"args":')
+"""How the payload of a Django task starts."""
 
 
 def text_of(data: bytes | str) -> str:
@@ -39,13 +42,17 @@ class JobRow(Struct):
     worker: str
     error: str
     value: bytes
+    task: str = ""
 
     @classmethod
     def of(cls, job: JobInfo) -> JobRow:
         name, error = text_of(job.id), job.error.encode(errors="backslashreplace").decode()
-        return cls(
+        row = cls(
             name, job.state, job.priority, job.time, job.attempts, job.worker, error, job.value
         )
+        if match := _TASK.match(job.value):
+            row.task = text_of(match[1])
+        return row
 
 
 class ScheduleRow(Struct):

@@ -21,11 +21,15 @@ def show_queues(rows: Sequence[QueueRow]) -> None:
 
 
 def show_jobs(rows: Sequence[JobRow], *, is_long: bool) -> None:
-    titles = ("ID", "STATE", "PRIORITY", "TIME", "ATTEMPTS", "WORKER", "ERROR")
+    titles = ["ID", "STATE", "PRIORITY", "TIME", "ATTEMPTS", "WORKER", "ERROR"]
     cells = [
-        (row.id, row.state, row.priority, row.time, row.attempts, row.worker, summary_of(row.error))
+        [row.id, row.state, row.priority, row.time, row.attempts, row.worker, summary_of(row.error)]
         for row in rows
     ]
+    if any(row.task for row in rows):
+        titles.insert(-1, "TASK")
+        for row, line in zip(rows, cells, strict=True):
+            line.insert(-1, row.task)
     _show("jobs", rows, titles, cells, map(_details, rows) if is_long else ())
 
 
