@@ -573,6 +573,17 @@ async def test_a_result_is_written_as_its_job_ends_and_expires(kv):
     assert await jobs.get("x") is None
 
 
+async def test_a_failure_can_have_its_own_terms(kv):
+    jobs = kv.queue("q")
+    await jobs.put("", id="x", keep=60)
+    async with jobs.take(max_attempts=1) as job:
+        assert (await job.end(KeyError(), max_attempts=2, retry_after=0)).state == "ready"
+    async with jobs.take() as job:
+        assert (await job.end(KeyError(), max_attempts=1)).state == "dead"
+    await jobs.remove("x")
+    assert [(each.id, each.state) async for each in jobs.list("ended")] == [("x", "removed")]
+
+
 @pytest.mark.parametrize("notices", ["its watch", "a write", "its end"])
 async def test_a_running_job_is_removed_and_its_neighbor_goes_on(kv, other, monkeypatch, notices):
     if notices != "its watch":

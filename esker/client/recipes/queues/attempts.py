@@ -108,9 +108,17 @@ class Job:
         check_ttl(keep, "keep")
         self.delivery.success = success._replace(result=op.to_bytes(result), keep=keep)
 
-    async def end(self, error: Exception | None = None) -> JobInfo:
+    async def end(
+        self,
+        error: Exception | None = None,
+        *,
+        max_attempts: int | None = None,
+        retry_after: float | None = None,
+    ) -> JobInfo:
         """End the attempt now, as if its handler had returned or raised `error`, and return what
         has become of the job. Use it to act on that. Later writes in the block raise JobLost.
+
+        For this failure, `max_attempts` and `retry_after` replace those of `work` or `take`.
 
         Raises:
             JobLost: The claim was lost first.
@@ -118,7 +126,7 @@ class Job:
         """
         if self.delivery.block is None:
             raise JobLost("the job's block has ended, or is in another process")
-        return await self.delivery.block.end(error)
+        return await self.delivery.block.end(error, max_attempts, retry_after)
 
 
 class Attempt:
@@ -197,9 +205,15 @@ class Attempt:
         if error is not None and error is not raised:
             raise error from error.__cause__
 
-    async def end(self, error: Exception | None) -> JobInfo:
+    async def end(
+        self, error: Exception | None, max_attempts: int | None, retry_after: float | None
+    ) -> JobInfo:
         if self._has_ended:
             raise JobLost("the job's attempt has ended")
+        if max_attempts is not None:
+            self._terms = self._terms._replace(max_attempts=max_attempts).checked()
+        if retry_after is not None:
+            self._terms = self._terms._replace(retry_after=retry_after).checked()
         self._stop_interrupting()
         await self._store(error)
         assert self._held is not None

@@ -18,7 +18,7 @@ from esker.client.recipes.queues.layout import (
     keys_of,
 )
 from esker.client.recipes.queues.outcomes import state_of
-from esker.client.recipes.queues.records import JobInfo, JobState, Stored
+from esker.client.recipes.queues.records import JobInfo, JobState, Stored, unpack
 from esker.client.recipes.queues.scans import scan
 from esker.client.recipes.queues.transactions import Held, nested, pages_in
 from esker.client.runtime import seams
@@ -99,6 +99,13 @@ async def list_jobs(
             yield info._replace(state="dead")
         async for info in list_jobs(kv, layout.dead, "delayed"):
             yield info._replace(state="dead")
+
+
+async def list_ended(kv: KeyClient, layout: Layout) -> AsyncIterator[JobInfo]:
+    async for page in scan(kv, layout.result, keys_only=False):
+        for pair in page:
+            job_id = pair.key[len(layout.result) :].decode("utf-8", "surrogateescape")
+            yield unpack(pair.value, JobInfo)._replace(id=job_id)
 
 
 async def _list_waiting(

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from datetime import datetime, timedelta
 from functools import cached_property, partial
 from inspect import isawaitable
-from typing import get_args
+from typing import Literal, get_args
 
 from esker.client.errors import Error
 from esker.client.keys import KeyClient
@@ -236,13 +236,16 @@ class Queue:
         """Return the number of jobs in each state, and the age of the oldest that is ready."""
         return await inspection.stats(self._kv, self._layout)
 
-    def list(self, state: JobState | None = None) -> AsyncIterator[JobInfo]:
+    def list(self, state: JobState | Literal["ended"] | None = None) -> AsyncIterator[JobInfo]:
         """Return an iterator over the jobs that are `ready`, `delayed`, `running` or `dead`, or
-        over all. It changes nothing. A job that changes state meanwhile may be missed or repeated.
+        over all of those. `ended` lists the ones that are kept. It changes nothing. A job that
+        changes state meanwhile may be missed or repeated.
         """
+        if state == "ended":
+            return inspection.list_ended(self._kv, self._layout)
         if state not in (None, *get_args(JobState)):
             states = ", ".join(get_args(JobState))
-            raise ValueError(f"`state` must be one of {states}, not {state!r}")
+            raise ValueError(f"`state` must be one of {states} or ended, not {state!r}")
         return inspection.list_jobs(self._kv, self._layout, state)
 
     async def get(self, id: str) -> JobInfo | None:
