@@ -154,7 +154,8 @@ install_django() {
     [ -x "$prefix/bin/python" ] ||
         micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge python=3.12 pip \
             >/dev/null || return
-    "$prefix/bin/python" -m pip install --quiet 'django>=6.1' gunicorn --editable . || return
+    "$prefix/bin/python" -m pip install --quiet 'django>=6.1' gunicorn 'psycopg[binary]' \
+        pytest-django sentry-sdk --editable '.[django]' || return
     export DJANGO_PYTHON="$prefix/bin/python"
 }
 

@@ -1,12 +1,59 @@
-"""The entry for `INSTALLED_APPS`, which adds `manage.py esker_worker`."""
+"""The entry for `INSTALLED_APPS`, and its report of a missing migration."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import warnings
+from contextlib import suppress
+from typing import Any
 
 from django.apps import AppConfig
+from django.core import checks
+from django.db import Error
+
+from esker.django import databases
+
+log = logging.getLogger("esker.django")
 
 
 class EskerConfig(AppConfig):
     name = "esker.django"
     label = "esker"
+    verbose_name = "Background tasks"
 
     def ready(self) -> None:
-        """The framework's system checks exist only once something has imported it."""
+        # The framework's system checks exist only once something has imported it.
         import esker.django.framework  # noqa: F401
+
+        checks.register(check_outbox)
+        if "django.core.wsgi" in sys.modules or "django.core.asgi" in sys.modules:
+            _report_in_web_server()
+
+
+def check_outbox(**_: object) -> list[Any]:
+    """It only warns, because an error would stop `migrate` too."""
+    if databases.are_for_tests() or sys.argv[1:2] == ["migrate"]:
+        return []
+    problems = []
+    for alias in databases.with_outbox():
+        with suppress(Error):  # While an image is built, for example, there is no database.
+            if not databases.is_migrated(alias):
+                problem = (
+                    f"The database {alias!r} has no table for the outbox,"
+                    " so a task cannot be enqueued in its transactions."
+                )
+                hint = f"Run `manage.py migrate --database={alias}`."
+                problems.append(checks.Warning(problem, hint=hint, id="esker.W001"))
+    return problems
+
+
+def _report_in_web_server() -> None:
+    """A web server runs no system checks, so the first order would be the first to notice."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Accessing the database during app initialization")
+        problems = databases.on_own_connections(check_outbox)
+    databases.close_pools()
+    for problem in problems:
+        if not problem.is_silenced():
+            log.error("%s %s", problem.msg, problem.hint)

@@ -1,26 +1,38 @@
-"""Django's interface to the queues, and the rule that a task waits for its transaction."""
+"""Django's interface to the queues."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from django.core import checks
-from django.db import connections
+from msgspec.structs import replace
 
-from esker.django import framework
-from esker.django.cluster import client_of
+from esker.client import BlockingClient
+from esker.django import databases, framework
+from esker.django.cluster import store_of
+from esker.django.delivery import Delivery
 from esker.django.options import Options, Periodic
-from esker.django.records import Record, moment
+from esker.django.outbox import Outbox
+from esker.django.records import Record
 from esker.django.store import Store
+
+_ARGUMENTS: dict[str, tuple[Any, Any, str]] = {
+    "max_attempts": (int, 1, "a whole number from 1 up"),
+    "time_limit": (int | float, 0, "a number of seconds, or 0 for no limit"),
+    "unique_key": (str, "", "a string such as '{order_id}'"),
+}
+"""The type, the least value and the description of each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task(framework.Task):
     """Its fields are the further arguments of `@task`."""
 
+    max_attempts: int | None = None
     time_limit: float | None = None
+    unique_key: str | None = None
 
 
 class TaskBackend(framework.BaseTaskBackend):
@@ -35,48 +47,52 @@ class TaskBackend(framework.BaseTaskBackend):
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
         self.config = Options.of(alias, self.options)
+        self.delivery = Delivery(alias, self.store)
+
+    @property
+    def client(self) -> BlockingClient:
+        """This process's client of the cluster, for locks and other recipes. Do not close it."""
+        return self.store().kv
+
+    def store(self) -> Store:
+        return store_of(self.alias, self.config)
 
     def validate_task(self, task: Any) -> None:
         super().validate_task(task)
-        limit = getattr(task, "time_limit", None)
-        if limit is not None and not (isinstance(limit, int | float) and limit >= 0):
-            problem = f"must be a number of seconds, or 0 for no limit, not {limit!r}"
-            raise ValueError(f"the `time_limit` of {task.module_path} {problem}")
-
-    def _store(self) -> Store:
-        return Store(client_of(self.config), self.alias, self.config, self.queues)
+        for name, (kind, minimum, meaning) in _ARGUMENTS.items():
+            value = getattr(task, name, None)
+            if value is not None and not (isinstance(value, kind) and value >= minimum):
+                problem = f"must be {meaning}, not {value!r}"
+                raise ValueError(f"the `{name}` of {task.module_path} {problem}")
 
     def enqueue(self, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
-        """Add a task, once the caller's transactions have committed.
-
-        Whatever can be foreseen is raised now, while those can still roll back: TypeError or
-        ValueError for the arguments, and QueueFull.
-        """
+        """Raises TypeError or ValueError while the transaction can still roll back."""
         self.validate_task(task)
         record = Record.new(task, args, kwargs)
         result = record.result_of(task, self.alias)
-        store, databases = (
-            self._store(),
-            _in_transactions() if self.config.enqueue_on_commit else [],
+        self.delivery.add(
+            record, lambda _: self.send_enqueued(result), self.config.enqueue_on_commit
         )
-
-        def add() -> None:
-            store.add(record, is_checked=bool(databases))
-            object.__setattr__(result, "enqueued_at", moment(record.enqueued_at))
-            framework.signals.task_enqueued.send(type(self), task_result=result)
-
-        if databases:
-            store.check_room(record)
-            _after_commits(databases, add)
-        else:
-            add()
         return result
 
+    def send_enqueued(self, result: Any) -> None:
+        """The task exists by now, so a receiver's error is only logged."""
+        framework.signals.task_enqueued.send_robust(type(self), task_result=result)
+
     def get_result(self, result_id: str) -> Any:
-        record = self._store().find(str(result_id))
+        record = self.find(str(result_id))
         if record is None:
             raise framework.TaskResultDoesNotExist(result_id)
         return record.result(self.alias)
+
+    def find(self, task_id: str) -> Record | None:
+        """For a call with a unique key, return the state of the latest one with that key."""
+        if databases.are_for_tests():
+            record = Outbox(self.alias).find(task_id)
+        elif not (record := self.store().find(task_id, self.queues)) or record.id != task_id:
+            # It may be in the outbox, or may have just left it.
+            record = Outbox(self.alias).find(task_id) or self.store().find(task_id, self.queues)
+        return record and replace(record, id=task_id)
 
     def check(self, **_kwargs: object) -> Iterator[Any]:
         for name, periodic in self.config.schedules.items():
@@ -92,19 +108,5 @@ class TaskBackend(framework.BaseTaskBackend):
         return Record.new(task, periodic.args, periodic.kwargs)
 
 
-def _in_transactions() -> list[Any]:
-    return [each for each in connections.all(initialized_only=True) if each.in_atomic_block]
-
-
-def _after_commits(databases: Sequence[Any], action: Callable[[], None]) -> None:
-    """Call `action` once all of these have committed their atomic blocks."""
-    pending = len(databases)
-
-    def committed() -> None:
-        nonlocal pending
-        pending -= 1
-        if not pending:
-            action()
-
-    for database in databases:
-        database.on_commit(committed)
+def all_backends() -> list[TaskBackend]:
+    return [each for each in framework.task_backends.all() if isinstance(each, TaskBackend)]

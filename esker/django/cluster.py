@@ -2,7 +2,7 @@
 
 Django creates a backend in every thread, and in every command that imports a task. So they are
 opened only on first use, and once per process. A forked child opens its own, which keeps the
-member alive after its parent has gone.
+member alive after its parent has gone. A site's tests get a temporary member instead.
 """
 
 from __future__ import annotations
@@ -11,11 +11,14 @@ import atexit
 import os
 import threading
 from contextlib import ExitStack
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import esker
 from esker.client import BlockingClient, Client
+from esker.django import databases
 from esker.django.options import Options
+from esker.django.store import Store
 
 
 def connect(options: Options, stack: ExitStack, **defaults: Any) -> Client:
@@ -38,23 +41,26 @@ class _Opened:
 
     def __init__(self) -> None:
         self.lock, self.stack = threading.Lock(), ExitStack()
-        self.clients: list[tuple[Options, BlockingClient]] = []
+        self.stores: list[tuple[object, Store]] = []
 
 
 _opened: dict[int, _Opened] = {}
 """By process ID."""
 
 
-def client_of(options: Options) -> BlockingClient:
+def store_of(alias: str, options: Options) -> Store:
     opened = _opened.get(os.getpid()) or _opened.setdefault(os.getpid(), _Opened())
+    wanted = alias, options, (is_for_tests := databases.are_for_tests())
     with opened.lock:
-        for known, client in opened.clients:
-            if known == options:
-                return client
+        for known, store in opened.stores:
+            if known == wanted:
+                return store
+        if is_for_tests:
+            options = Options(directory=opened.stack.enter_context(TemporaryDirectory()))
         client = opened.stack.enter_context(BlockingClient(connect(options, opened.stack)))
-        opened.clients.append((options, client))
+        opened.stores.append((wanted, store := Store(client, alias, options)))
         atexit.register(_close)
-        return client
+        return store
 
 
 def _close() -> None:

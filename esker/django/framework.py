@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import fields
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
@@ -36,3 +37,28 @@ def import_task(path: str) -> Any:
     if not isinstance(task, Task):
         raise ImportError(f"{path} is not decorated with @task")
     return task
+
+
+def stored_task(path: str, **changes: object) -> Any:
+    """Like `import_task(path).using(...)`, but without the checks, which a stored call has passed.
+
+    If the task is gone, the one that stands in for it raises ImportError when it is called.
+    """
+    try:
+        defined = import_task(path)
+    except ImportError as error:
+        defined = Task
+        changes |= {"func": _raising(path, error), "takes_context": False}
+    task = object.__new__(Task if defined is Task else type(defined))
+    for name in (field.name for field in fields(task)):
+        object.__setattr__(task, name, changes[name] if name in changes else getattr(defined, name))
+    return task
+
+
+def _raising(path: str, error: ImportError) -> object:
+    def missing(*_args: object, **_kwargs: object) -> None:
+        raise error
+
+    missing.__module__, _, missing.__name__ = path.rpartition(".")
+    missing.__qualname__ = missing.__name__
+    return missing

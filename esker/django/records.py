@@ -5,8 +5,11 @@ Times are in Unix seconds, so they do not depend on `USE_TZ`.
 
 from __future__ import annotations
 
+import hashlib
+import inspect
 import json
 import secrets
+import time
 import zlib
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
@@ -22,7 +25,10 @@ from esker.django import framework
 
 VALUE_BYTES_MAX = 256 << 10
 """A task's result has both its arguments and its return value, and a job may have 1 MiB."""
+JOB_LOST = "esker.client.errors.JobLost"
+"""The class of the error of an attempt whose worker has died."""
 _ERRORS_MAX = 5
+_RUN_AFTER_MAX = datetime(2262, 1, 1, tzinfo=UTC).timestamp()
 _REMOVED = "esker.client.errors.JobRemoved", "the task was removed from its queue"
 
 Status = Literal["READY", "RUNNING", "FAILED", "SUCCESSFUL"]
@@ -46,10 +52,16 @@ def tag_of(queue: str) -> str:
     return f"{zlib.crc32(queue.encode(errors='surrogateescape')) & 0xFFFF:04x}"
 
 
+def job_id_of(task_id: str) -> str:
+    """The calls with one unique key have the same job ID, which a dot and a random part follow."""
+    return task_id.partition(".")[0]
+
+
 class Record(msgspec.Struct, omit_defaults=True):
     """A call of a task, and what has become of it. `errors` has class paths and tracebacks.
 
     A job's payload is the record as it was enqueued. The rest is derived from the job.
+    `databases` are those in whose outbox it was.
     """
 
     task: str
@@ -67,24 +79,29 @@ class Record(msgspec.Struct, omit_defaults=True):
     worker_ids: list[str] = []
     errors: list[tuple[str, str]] = []
     return_value: Any = None
+    databases: list[str] = []
 
     @classmethod
     def new(cls, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Record:
-        """Raises TypeError or ValueError if the arguments cannot be stored."""
+        """Raises TypeError or ValueError if the call cannot be stored."""
         stored_args, stored_kwargs = storable([args, kwargs], "a task's arguments")
+        run_after = task.run_after.timestamp() if task.run_after else None
+        if run_after and run_after > _RUN_AFTER_MAX:
+            raise ValueError("`run_after` must be before the year 2262")
         queue = str(task.queue_name)
         return cls(
             task.module_path,
             stored_args,
             stored_kwargs,
-            id=_new_id(queue),
+            id=_new_id(queue, _job_id_by_key(task, stored_args, stored_kwargs)),
             queue=queue,
             priority=int(task.priority),
-            run_after=task.run_after.timestamp() if task.run_after else None,
+            run_after=run_after,
+            enqueued_at=time.time(),
         )
 
     @classmethod
-    def decode(cls, value: bytes) -> Record:
+    def decode(cls, value: bytes | str) -> Record:
         return msgspec.convert(json.loads(value), cls)
 
     def encode(self) -> bytes:
@@ -93,7 +110,8 @@ class Record(msgspec.Struct, omit_defaults=True):
 
     def repeated(self) -> Record:
         """Return another call with the same arguments."""
-        return replace(self, id=_new_id(self.queue))
+        job_id = job_id_of(self.id) if "." in self.id else ""
+        return replace(self, id=_new_id(self.queue, job_id), enqueued_at=time.time())
 
     @classmethod
     def of(cls, job: JobInfo, earlier: Record | None = None) -> Record:
@@ -130,8 +148,9 @@ class Record(msgspec.Struct, omit_defaults=True):
         return replace(self, status="FAILED", finished_at=finished_at, errors=errors)
 
     def result(self, alias: str) -> Any:
-        """Return the `TaskResult`. Raises ImportError if this release does not have the task."""
-        task = framework.import_task(self.task).using(
+        """Return the `TaskResult`, even if this release lacks the task or its queue."""
+        task = framework.stored_task(
+            self.task,
             priority=self.priority,
             queue_name=self.queue,
             run_after=moment(self.run_after),
@@ -162,8 +181,26 @@ class Record(msgspec.Struct, omit_defaults=True):
         return result
 
 
-def _new_id(queue: str) -> str:
-    return tag_of(queue) + secrets.token_hex(14)
+def _new_id(queue: str, job_id: str) -> str:
+    """The time in an ID counts down, so that a list of results starts with the latest."""
+    if job_id:
+        return f"{job_id}.{secrets.token_hex(8)}"
+    return f"{tag_of(queue)}{-int(time.time()) & 0xFFFFFFFF:08x}{secrets.token_hex(10)}"
+
+
+def _job_id_by_key(task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
+    """Return "" if the task has no unique key."""
+    if (template := getattr(task, "unique_key", None)) is None:
+        return ""
+    context = [None] if task.takes_context else []
+    call = inspect.signature(task.func).bind(*context, *args, **kwargs)
+    call.apply_defaults()
+    try:
+        key = template.format_map(call.arguments)
+    except LookupError as error:
+        raise ValueError(f"the `unique_key` of {task.module_path} has no {error}") from None
+    digest = hashlib.sha256(json.dumps([task.module_path, key]).encode()).hexdigest()
+    return tag_of(str(task.queue_name)) + digest[:28]
 
 
 def moment(seconds: float | None) -> datetime | None:

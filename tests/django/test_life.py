@@ -11,8 +11,11 @@ from urllib.request import urlopen
 import pytest
 
 import esker
-from tests.cluster.harness import ROOT, Member, free_port, wait_until
+from esker.client import rpcs
+from esker.protocol.messages import LeaseTimeToLiveRequest
+from tests.cluster.harness import ROOT, Member, Overdue, free_port, wait_until
 from tests.django.conftest import Project
+from tests.docs.pages import steps
 
 
 def test_other_commands_start_no_member_and_report_mistakes(project: Project) -> None:
@@ -41,6 +44,57 @@ def test_a_task_waits_for_a_worker_that_knows_it(project: Project) -> None:
     old.terminate()
     project.worker()
     project.script(f"reach(novelty.get_result({result_id!r}), 'SUCCESSFUL')")
+
+
+def test_tasks_outlive_their_code_and_their_queue(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url]}
+    old = project.worker("default")
+    project.reach(deleted := project.enqueue("novelty"), "SUCCESSFUL")
+    old.terminate()
+    waiting = project.call("releases.enqueue_mail")
+    project.variables = {"OLD_RELEASE": "", "QUEUES": "default email"}
+    project.call("releases.read_the_result_of_a_deleted_task", deleted)
+    project.reach(waiting, "READY")
+    project.worker("mail")
+    assert project.reach(waiting, "SUCCESSFUL")["value"] == "mail"
+
+
+def test_expired_tasks_leave_no_leases(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url], "RESULT_TTL": 1}
+    worker = project.worker()
+    project.enqueue("next_year")
+    project.enqueue("echo", "a")
+    project.wait_for_note("echo a")
+    with esker.connect_blocking(alone.client_url) as kv:
+        queue = kv.queue("tasks/default.default")
+        wait_until("one is deferred", lambda: queue.stats()[:3] == (0, 1, 0))
+        queue.remove(next(queue.list()).id)
+    worker.terminate()
+    assert worker.wait(30) == 0
+    with esker.connect_blocking(alone.client_url) as kv:
+
+        def longest() -> int:
+            ids = [each.ID for each in kv.call(rpcs.LEASE_LEASES).leases]
+            asked = (kv.call(rpcs.LEASE_TIME_TO_LIVE, LeaseTimeToLiveRequest(each)) for each in ids)
+            return max((each.grantedTTL for each in asked), default=0)
+
+        # A child does not revoke the lease of its receipts, which lasts for three minutes.
+        assert longest() <= 180
+        wait_until("the results expire", lambda: not kv.count("tasks/default.", prefix=True))
+
+
+def test_the_health_file_follows_the_cluster(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url]}
+    project.worker("--concurrency=1", f"--health-file={(file := project.home / 'alive')}")
+    project.reach(project.enqueue("wait_for", "ever"), "RUNNING")
+    file.unlink(missing_ok=True)
+    wait_until("a busy worker is healthy", file.exists)
+    alone.kill()
+    file.unlink()
+    with pytest.raises(Overdue):
+        wait_until("it is touched during an outage", file.exists, 7)
+    alone.start()
+    wait_until("it is healthy again", file.exists)
 
 
 def test_sigterm_lets_tasks_finish_and_gives_back_the_rest(project: Project) -> None:
@@ -114,22 +168,24 @@ def test_gunicorn(project: Project, preload: list[str]) -> None:
     assert [project.notes().count(f"echo {number}") for number in range(8)] == [1] * 8
 
 
-def test_the_readme(project: Project) -> None:
-    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    setting = "".join(each for each in blocks if "TASKS" in each)
-    (tasks,) = (each for each in blocks if "@task" in each)
+def test_the_first_example_of_the_manual(new_project: Project) -> None:
+    project, page = new_project, ROOT / "docs/django.md"
+    setting, tasks, *_ = re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL)
     if project.run("-c", "import django.tasks").returncode:
         tasks = tasks.replace("django.tasks", "django_tasks")
     command = [project.python, "-m", "django", "startproject", "mysite", "."]
     subprocess.run(command, cwd=project.home, check=True)
     with (project.home / "mysite/settings.py").open("a") as file:
-        file.write(setting)
+        file.write(setting.replace("/var/lib/mysite", str(project.home)))
     (project.home / "mysite/tasks.py").write_text(tasks)
-    own = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
-    project.worker(**own)
+    project.variables = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
+    (step,) = steps(page, "tests/django/test_life.py")
+    migrate, worker = (line.split()[2:] for line in step.text.splitlines())
+    assert project.manage(*migrate).returncode == 0
+    project.start("django", *worker)
     code = (
-        "from mysite.tasks import greet; result = greet.enqueue('Ada')\n"
+        "from mysite.tasks import send_receipt; result = send_receipt.enqueue(17)\n"
         "while not result.is_finished: result.refresh()\n"
         "print(result.status)"
     )
-    assert "SUCCESSFUL" in project.run("manage.py", "shell", "-c", code, **own).stdout
+    assert "SUCCESSFUL" in project.manage("shell", "-c", code).stdout

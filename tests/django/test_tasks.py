@@ -55,29 +55,6 @@ def test_priorities_delays_and_queues(project: Project, clock: dict[str, str]) -
     assert project.notes() == ["echo high", "echo low", "echo later"]
 
 
-def test_a_task_waits_for_all_transactions(project: Project) -> None:
-    project.script("""
-        def exists(result):
-            try:
-                return bool(echo.get_result(result.id))
-            except TaskResultDoesNotExist:
-                return False
-
-        with transaction.atomic("other"):
-            with transaction.atomic():
-                kept = echo.enqueue("kept")
-                with raises(KeyError), transaction.atomic():
-                    in_savepoint = echo.enqueue("savepoint")
-                    raise KeyError
-            assert not exists(kept) and kept.enqueued_at is None
-        with raises(KeyError), transaction.atomic():
-            rolled_back = echo.enqueue("rolled back")
-            raise KeyError
-        assert exists(kept) and kept.enqueued_at
-        assert not exists(in_savepoint) and not exists(rolled_back)
-    """)
-
-
 def test_what_cannot_be_stored(project: Project) -> None:
     project.worker()
     project.script("""
@@ -92,20 +69,6 @@ def test_what_cannot_be_stored(project: Project) -> None:
     assert project.notes()[:-1] == ["unstorable type", "unstorable size"]
 
 
-def test_a_full_queue_raises_before_the_commit(project: Project) -> None:
-    project.options = {"FLAGS": {"quota_backend_bytes": 8 << 20}}
-    project.script("""
-        from esker.client import QueueFull
-        with raises(QueueFull):
-            for _ in range(100):
-                with transaction.atomic():
-                    is_committing = False
-                    echo.enqueue("x" * 100_000)
-                    is_committing = True
-        assert not is_committing
-    """)
-
-
 def test_signals_connections_and_a_dead_letter(project: Project) -> None:
     project.options = {"MAX_ATTEMPTS": 1}
     project.worker("--concurrency=1", SIGNALS="")
@@ -116,17 +79,17 @@ def test_signals_connections_and_a_dead_letter(project: Project) -> None:
     for step in steps(ROOT / "docs/django.md", "tests/django/test_tasks.py"):
         if step.kind == "run" and step.text.startswith("eskerctl"):
             script = step.text.replace("eskerctl", f"{sys.executable} -m esker.ctl")
-            script = script.replace(" ID ", f" {result_id} ")
+            script = script.replace(" ID ", f" {result_id} ").replace("/var/lib/mysite", ".")
             output += subprocess.check_output(["sh", "-ec", script], cwd=project.home, text=True)
     assert "the mail server is down" in output and "retried 1" in output
+    assert "shop.flaky" in output.splitlines()[1]
     project.script(f"""
         assert reach(leave.enqueue(), "FAILED").errors[0].exception_class is SystemExit
         for _ in range(2):
-            reach(query.enqueue(), "SUCCESSFUL")
+            assert reach(query.enqueue(), "SUCCESSFUL").return_value is False
         result = flaky.get_result({result_id!r})
         assert result.status != "FAILED" and reach(result, "SUCCESSFUL").attempts == 2
     """)
-    assert project.notes().count("connected") == 2
 
 
 def test_an_error_that_is_not_unicode(project: Project) -> None:

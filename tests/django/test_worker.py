@@ -86,7 +86,7 @@ def test_failed_tasks_expire(project: Project, alone: Member) -> None:
 
 
 def test_a_result_is_found_if_queues_are_not_listed(project: Project) -> None:
-    project.variables = {"ANY_QUEUE": ""}
+    project.variables = {"QUEUES": ""}
     task_id = project.enqueue("echo", "a")
     project.reach(task_id, "READY")
     project.worker("default")

@@ -1,4 +1,7 @@
-"""Prints JSON: `enqueue TASK ARGUMENT...` the ID, and `reach ID STATUS` the result by then."""
+"""Prints JSON: `enqueue TASK ARGUMENT...` the ID, and `reach ID STATUS` the result by then.
+
+`call MODULE.FUNCTION ARGUMENT...` runs a function of this project.
+"""
 
 import json
 import sys
@@ -8,11 +11,14 @@ import django
 django.setup()
 
 import shop  # noqa: E402
+from django.utils.module_loading import import_string  # noqa: E402
 
 from esker.django.framework import task_backends  # noqa: E402
 
 command, subject, *rest = sys.argv[1:]
-if command == "enqueue":
+if command == "call":
+    import_string(subject)(*rest)
+elif command == "enqueue":
     print(json.dumps(getattr(shop, subject).enqueue(*rest).id))
 else:
     result = shop.reach(task_backends["default"].get_result(subject), *rest)

@@ -14,11 +14,12 @@ DATABASES = {
     name: {"ENGINE": "django.db.backends.sqlite3", "NAME": HOME / f"{name}.db"}
     for name in ("default", "other")
 }
+DATABASES["default"] |= json.loads(os.environ.get("DATABASE", "{}"))
 OPTIONS = json.loads(os.environ["OPTIONS"])
 TASKS = {
     "default": {
         "BACKEND": "esker.django.TaskBackend",
-        "QUEUES": [] if "ANY_QUEUE" in os.environ else ["default", "mail"],
+        "QUEUES": os.environ.get("QUEUES", "default mail").split(),
         "OPTIONS": OPTIONS if "ENDPOINTS" in OPTIONS else {"DIRECTORY": HOME / "kv", **OPTIONS},
     }
 }
@@ -29,3 +30,26 @@ if "LOG_TO_DATABASE" in os.environ:
         "handlers": {"database": {"class": "handlers.DatabaseHandler"}},
         "root": {"handlers": ["database"]},
     }
+if "SENTRY" in os.environ:
+    import tracker  # noqa: F401
+if "ADMIN" in os.environ:
+    APPS = "admin", "auth", "contenttypes", "messages", "sessions", "staticfiles"
+    INSTALLED_APPS += [f"django.contrib.{name}" for name in APPS]
+    STATIC_URL = "static/"
+    MIDDLEWARE = [
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+        "django.contrib.messages.middleware.MessageMiddleware",
+    ]
+    PROCESSORS = [
+        "django.template.context_processors.request",
+        "django.contrib.auth.context_processors.auth",
+        "django.contrib.messages.context_processors.messages",
+    ]
+    TEMPLATES = [
+        {
+            "BACKEND": "django.template.backends.django.DjangoTemplates",
+            "APP_DIRS": True,
+            "OPTIONS": {"context_processors": PROCESSORS},
+        }
+    ]

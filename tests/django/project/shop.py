@@ -9,9 +9,9 @@ from datetime import timedelta
 
 from django.conf import settings
 from django.db import connection
-from django.db.backends.signals import connection_created
 from django.utils import timezone, translation
 
+from esker.django import DoNotRetry, Retry
 from esker.django.framework import signals
 
 if "django_tasks" in settings.INSTALLED_APPS:
@@ -21,7 +21,7 @@ else:
 
 
 def note(*words):
-    with (settings.HOME / "notes").open("a") as file:
+    with (settings.HOME / os.environ.get("NOTES", "notes")).open("a") as file:
         file.write(" ".join(map(str, words)) + "\n")
 
 
@@ -37,7 +37,7 @@ def echo(value):
     return value
 
 
-@task(takes_context=True, queue_name="mail")
+@task(takes_context=True, queue_name="email" if "email" in os.environ.get("QUEUES", "") else "mail")
 async def flaky(context, failures):
     if context.attempt <= failures:
         raise ConnectionError("the mail server is down")
@@ -100,7 +100,42 @@ def leave():
 
 @task
 def query():
+    was_connected = connection.connection is not None
     connection.cursor().execute("select 1")
+    return was_connected
+
+
+@task(unique_key="{number}")
+def reindex(number, reason=""):
+    note("reindex", number)
+    return number
+
+
+@task(unique_key="")
+def wait_for_once(name):
+    wait_for.call(name)
+
+
+@task(max_attempts=3)
+def ask_for_a_retry(seconds):
+    raise Retry(after=seconds)
+
+
+@task(max_attempts=3)
+async def give_up():
+    raise DoNotRetry from KeyError("no such customer")
+
+
+@task(max_attempts=1)
+def charge():
+    note("charging")
+    time.sleep(600)
+
+
+@task
+def take_a_lock():
+    with take_a_lock.get_backend().client.lock("stock"):
+        return "locked"
 
 
 if "OLD_RELEASE" not in os.environ:
@@ -115,11 +150,6 @@ def on_signal(signal, task_result, **_):
     note(name, task_result.status, getattr(sys.exc_info()[0], "__name__", None))
 
 
-def on_connection(**_):
-    note("connected")
-
-
 if "SIGNALS" in os.environ:
-    connection_created.connect(on_connection)
     for each in (signals.task_enqueued, signals.task_started, signals.task_finished):
         each.connect(on_signal)

@@ -15,3 +15,7 @@ urlpatterns = [
     path("put/<value>", lambda _, value: HttpResponse(echo.enqueue(value).id)),
     path("get/<id>", lambda _, id: HttpResponse(echo.get_result(id).status)),
 ]
+if "ADMIN" in os.environ:
+    from django.contrib import admin
+
+    urlpatterns.append(path("admin/", admin.site.urls))

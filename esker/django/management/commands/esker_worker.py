@@ -5,20 +5,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
+import sys
 from argparse import ArgumentParser
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from django.core.cache import caches
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
+from django.db import Error as DatabaseError
 from django.db import connections
 
-from esker.client import Error, ProcessLimits, ProcessPool
-from esker.django import cluster, framework
+from esker.client import BlockingClient, Client, Error, ProcessLimits, ProcessPool
+from esker.django import chores, cluster, databases, framework
 from esker.django.backend import TaskBackend
 from esker.django.runner import Runner
+from esker.django.store import Store
 from esker.django.worker import Worker
 
 log = logging.getLogger("esker.django")
@@ -39,6 +44,8 @@ class Command(BaseCommand):
         add("--max-memory", type=int, default=0, help="MiB at which a child is replaced [no limit]")
         add("--drain", type=float, default=25, help="seconds for tasks to finish on SIGTERM [25]")
         add("--ttl", type=int, default=10, help="seconds until a dead worker is noticed [10]")
+        add("--health-file", type=Path, help="touch it every 5 s while the cluster responds")
+        add("--adopt", action="store_true", help="take over the tasks of another database")
 
     def handle(self, *_args: object, **options: Any) -> None:
         backend = _backend(options["backend"])
@@ -58,20 +65,26 @@ class Command(BaseCommand):
                 kv = cluster.connect(
                     backend.config, stack, fail_fast=False, retry_timeout=None, on_retry=self._warn
                 )
+                retired = _inspect(backend, kv, queues, adopt=options["adopt"])
                 worker = Worker(backend, kv, pool, periodic)
+                duties = [partial(chores.expire_failures, backend, kv, [*queues, *retired])]
+                if databases.with_outbox():
+                    duties.append(partial(chores.sweep_outbox, backend, kv, pool))
+                if options["health_file"]:
+                    duties.append(partial(chores.show_health, backend, kv, options["health_file"]))
+                terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
                 schedules = ", ".join(periodic) or "none"
                 greeting = (
                     f"Worker {worker.id}. Queues: {', '.join(queues)}. Schedules: {schedules}."
                 )
-                asyncio.run(self._work(worker, queues, options, greeting))
-            except Error as error:
+                asyncio.run(self._work(worker.run(queues, duties, **terms), options, greeting))
+            except (Error, DatabaseError, ImproperlyConfigured) as error:
                 raise CommandError(str(error)) from error
 
     async def _work(
-        self, worker: Worker, queues: Sequence[str], options: dict[str, Any], greeting: str
+        self, work: Coroutine[None, None, None], options: dict[str, Any], greeting: str
     ) -> None:
-        terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
-        running = asyncio.create_task(worker.run(queues, **terms))
+        running = asyncio.create_task(work)
         stopping = (
             f"Stopping. Tasks get {options['drain']:g} s to finish, or until a second Ctrl-C."
         )
@@ -104,10 +117,29 @@ def _backend(alias: str) -> TaskBackend:
 
 def _chosen(backend: TaskBackend, named: Sequence[str]) -> list[str]:
     if backend.queues and (unknown := set(named) - backend.queues):
-        raise CommandError(f"QUEUES does not have {', '.join(sorted(unknown))}")
+        log.warning(
+            "QUEUES does not have %s, so no new task goes there", ", ".join(sorted(unknown))
+        )
     if not (named or backend.queues):
         raise CommandError("QUEUES is empty, so name the queues to work on")
     return sorted(set(named) or backend.queues)
+
+
+def _inspect(backend: TaskBackend, kv: Client, queues: Sequence[str], *, adopt: bool) -> list[str]:
+    """Wait for the cluster, and check whose its tasks are. Return the queues that are retired."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    with BlockingClient(Client(kv.settings, kv.endpoints)) as client:
+        store = Store(client, backend.alias, backend.config)
+        store.check_database(adopt=adopt)
+        databases.close_pools()
+        if not backend.queues:
+            return []
+        retired = sorted(set(store.queue_names()) - backend.queues - set(queues))
+        for name in retired:
+            if count := store.queue(name).count():
+                advice = f"To run them: manage.py esker_worker {name}"
+                log.warning("%d tasks wait in %r, which is not in QUEUES. %s", count, name, advice)
+        return retired
 
 
 def _limits(options: dict[str, Any]) -> ProcessLimits:
@@ -121,10 +153,8 @@ def _limits(options: dict[str, Any]) -> ProcessLimits:
 
 def _close_connections() -> None:
     """The system checks may have opened some, which the children must not share."""
-    for database in connections.all(initialized_only=True):
-        database.close()
-        if hasattr(database, "close_pool"):
-            database.close_pool()
+    connections.close_all()
+    databases.close_pools()
     caches.close_all()
 
 

@@ -1,0 +1,67 @@
+"""A task runs only against the database that has enqueued it."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+import esker
+from tests.cluster.harness import Member
+from tests.django.conftest import Project
+
+SITE_TESTS = Path(__file__).with_name("project") / "site_tests.py"
+
+
+@pytest.mark.parametrize("runner", ["django", "pytest"])
+def test_a_sites_tests_stay_out_of_the_queue(project: Project, runner: str) -> None:
+    project.worker()
+    elsewhere = {"NOTES": "notes of the tests"}
+    if runner == "django":
+        runs = [
+            project.manage("test", name, **elsewhere) for name in ("site_tests", "site_tests.Plain")
+        ]
+    else:
+        own = "--config-file=/dev/null", "--noconftest", "-p", "no:cacheprovider"
+        runs = [project.run("-m", "pytest", *own, str(SITE_TESTS), **elsewhere)]
+    assert not any(done.returncode for done in runs), [done.stdout + done.stderr for done in runs]
+    # The worker sweeps the oldest rows first, so it would have taken those of the tests by then.
+    project.call("commits.other_code_raises")
+    project.wait_for_note("echo after a callback")
+    assert len(project.notes()) == 3
+
+
+def test_a_second_site_is_refused(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url]}
+    first = project.enqueue("echo", "first")
+
+    def database(path: str) -> dict[str, str]:
+        (project.home / path).parent.mkdir(exist_ok=True)
+        return {"DATABASE": json.dumps({"NAME": str(project.home / path)})}
+
+    namesake, copy, moved = map(database, ("second/default.db", "staging.db", "moved/default.db"))
+    project.migrate(**namesake)
+    for path in ("staging.db", "moved/default.db"):
+        shutil.copy(project.home / "default.db", project.home / path)
+    for other in (namesake, copy, database("unmigrated/default.db")):
+        for command in ("django", "esker_worker"), ("drive", "enqueue", "echo", "second"):
+            done = project.run("-m", *command, **other)
+            assert done.returncode == 1 and "--adopt" in done.stderr
+    with esker.connect_blocking(alone.client_url) as kv:
+        assert [job.id for job in kv.queue("tasks/default.default").list()] == [first]
+
+    worker = project.worker(**moved)
+    project.reach(first, "SUCCESSFUL")
+    worker.terminate()
+    worker.wait(30)
+    project.enqueue("echo", "adopted")
+    project.worker("--adopt", **namesake)
+    project.wait_for_note("echo adopted")
+    assert project.manage("esker_worker").returncode == 1
+
+    project.options["CLIENT"] = {"namespace": "staging/"}
+    project.variables = copy
+    project.worker()
+    project.reach(project.enqueue("take_a_lock"), "SUCCESSFUL")
