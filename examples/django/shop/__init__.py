@@ -1,0 +1,1 @@
+"""A site that takes orders, and ships them in a task."""
