@@ -81,6 +81,7 @@ nav:
       - esker-or-etcd.md
       - differences.md
       - moving-from-etcd.md
+      - moving-to-new-machines.md
       - kubernetes.md
   - Deploy:
       - production.md

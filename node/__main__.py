@@ -38,7 +38,7 @@ from esker.node.runtime import interpreter, lifeline, logs
 from esker.node.runtime.build import build_name
 from esker.node.runtime.failpoint import Hit, UnknownFailpoint, read_failpoints
 from esker.node.runtime.process import LimitTooLow, prepare_process
-from esker.node.runtime.systemd import notify_ready
+from esker.node.runtime.systemd import extend_start_timeout, notify_ready
 from esker.node.server.site import import_http1
 from esker.raft.core.errors import RaftError
 
@@ -159,7 +159,10 @@ async def _serve(
         if announcer:
             announcer.follow(member.parts)
 
+    extending = asyncio.create_task(extend_start_timeout())
+
     def serving() -> None:
+        extending.cancel()
         notify_ready()
         if announcer:
             announcer.serving()
@@ -178,6 +181,7 @@ async def _serve(
             memory=msgspec.json.decode(os.environ.pop(_MEMORY, "{}"), type=Memory),
         )
     finally:
+        extending.cancel()
         early_import.cancel()  # The loop's threads are about to be shut down.
 
 

@@ -22,18 +22,18 @@ from esker.objects.units import human_bytes
 from esker.raft.wal.disk import OsDisk
 from esker.rehearsal import peers, trial
 from esker.rehearsal.live import CannotRehearse, Hash, LiveMember, digest_of_keys, read_hash
-from esker.rehearsal.verdicts import FAILED, NOTE, OK, Verdict, on_certificates, on_flags
+from esker.rehearsal.verdicts import FAILED, NOTE, OK, WARNING, Verdict, on_certificates, on_flags
 from esker.snapshots.reporter import Reporter
 
 ATTEMPTS = 3
 """A copy is spoiled if it catches etcd in the middle of a write, or overlaps a compaction."""
 NETWORK_BYTES_PER_SECOND = 100e6
-MEETING_SECONDS = 1.5
+MEETING_SECONDS = 0.5
 """How long the members take to find each other, and to elect a leader."""
 
 
 class Forecast(NamedTuple):
-    """`pause` is in seconds, and counts from the start of the last member."""
+    """`pause` is in seconds, and counts from when all members are switched at once."""
 
     pause: float
     database_bytes: int
@@ -56,7 +56,10 @@ class _Trial(NamedTuple):
 class Rehearsal:
     """`scratch` is an empty, private directory. `forecast` is set once the copy has served."""
 
-    def __init__(self, config: NodeConfig, scratch: str, reporter: Reporter) -> None:
+    def __init__(
+        self, config: NodeConfig, scratch: str, reporter: Reporter, *, may_drop_v2_keys: bool
+    ) -> None:
+        self._may_drop_v2_keys = may_drop_v2_keys
         self.forecast: Forecast | None = None
         self._config, self._scratch, self._reporter = config, scratch, reporter
         self._paths = Directories.of(config)
@@ -79,13 +82,16 @@ class Rehearsal:
             yield Verdict("data", FAILED, self._with_real_paths(str(error), live))
             return
         except UnsupportedForLearner:  # etcd 3.4 gives no snapshot of one.
-            yield Verdict("data", NOTE, "a learner's is not checked. Rehearse on the voters too")
+            yield Verdict("data", WARNING, "a learner's is not checked. Rehearse on the voters too")
             return
         found, size = done.found, trial.database_bytes(self._copy)
         detail = f"a copy of etcd {live.status.version}'s files was converted, and has served"
         yield Verdict("data", OK, detail)
-        if found.has_v2_keys:
-            yield Verdict("data", NOTE, V2_WARNING)
+        if found.has_v2_keys and self._may_drop_v2_keys:
+            yield Verdict("data", WARNING, V2_WARNING)
+        elif found.has_v2_keys:
+            advice = "Move them to the v3 API. Once nothing needs them, add --drop-v2-keys here"
+            yield Verdict("data", FAILED, f"{V2_WARNING}. {advice}")
         yield from self._compare_hashes(live, done)
         yield from self._check_members(found)
         pause = done.convert_seconds + done.start_seconds
@@ -115,7 +121,7 @@ class Rehearsal:
             detail = (
                 f"etcd's files belong to user {owner}. Rehearse as that user to check its access"
             )
-            yield Verdict("disk", NOTE, detail)
+            yield Verdict("disk", WARNING, detail)
         return True
 
     def _check_certificates(self, live: LiveMember) -> Generator[Verdict, None, bool]:
@@ -201,7 +207,7 @@ class Rehearsal:
                 if not theirs.is_comparable(own):
                     raise Error("it has compacted meanwhile")
             except Error as error:
-                yield Verdict("hash", NOTE, f"{member.name} was not compared: {error}")
+                yield Verdict("hash", WARNING, f"{member.name} was not compared: {error}")
             else:
                 (equal if theirs.value == done.expected else different).append(member.name)
         found = f"the copy has {own.value} at revision {own.revision}"

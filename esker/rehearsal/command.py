@@ -8,7 +8,8 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
 
 import click
 
@@ -27,7 +28,7 @@ from esker.node.runtime.logs import reason
 from esker.objects.units import human_bytes, human_duration
 from esker.rehearsal.checks import Forecast, Rehearsal
 from esker.rehearsal.live import CannotRehearse
-from esker.rehearsal.verdicts import FAILED, NOTE, Verdict
+from esker.rehearsal.verdicts import FAILED, NOTE, RESULTS, Verdict
 from esker.scratch import scratch_directory
 from esker.snapshots.errors import SnapshotError
 
@@ -45,13 +46,14 @@ def _like_etcdctl(name: str, text: str) -> Callable[[Callable[..., None]], Calla
 )
 @click.option("--env-file", default="", metavar="FILE", help="a file with etcd's ETCD_* variables")
 @click.option("--endpoints", default="", help="this member's client URL [--advertise-client-urls]")
+@click.option("--drop-v2-keys", is_flag=True, help="accept that keys of the v2 API are left behind")
 @_like_etcdctl("user", "NAME[:PASSWORD] of a user with the root role")
 @_like_etcdctl("password", "password for --user")
 @_like_etcdctl("cacert", "CA of the members' certificates [--trusted-ca-file]")
 @_like_etcdctl("cert", "client certificate [--cert-file]")
 @_like_etcdctl("key", "private key for --cert [--key-file]")
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED, metavar="[ETCD'S FLAGS]")
-def main(flags: Sequence[str], env_file: str, **login: str) -> None:
+def main(flags: Sequence[str], env_file: str, *, drop_v2_keys: bool, **login: str) -> None:
     """Find out what would happen if this etcd member switched to esker. Changes nothing.
 
     Run it beside each member while etcd serves, with that member's flags or variables. It converts
@@ -63,14 +65,16 @@ def main(flags: Sequence[str], env_file: str, **login: str) -> None:
     for number in (signal.SIGTERM, signal.SIGHUP):  # Unwind, so that the copy is deleted.
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, lambda *_: sys.exit(UNKNOWN))
+    verdicts: list[Verdict] = []
     try:
-        status = _rehearse(flags, env_file, login)
+        status = _rehearse(flags, env_file, login, verdicts, drop_v2_keys=drop_v2_keys)
     except (CannotRehearse, SnapshotError, Error, OSError, UnicodeError) as error:
         # etcd says "user not found" if the certificate's common name is no user.
         is_unknown = re.search("user (name )?not found", str(error))
         needs_root = is_unknown or isinstance(error, LoginRequired | PermissionDenied)
         hint = ". Give a --user that has the root role" if needs_root else ""
         click.echo(f"esker rehearse: {reason(error)}{hint}", err=True)
+        _list(each for each in verdicts if each.result == FAILED)
         status = UNKNOWN
     except (KeyboardInterrupt, click.Abort):
         click.echo("esker rehearse: interrupted", err=True)
@@ -78,13 +82,21 @@ def main(flags: Sequence[str], env_file: str, **login: str) -> None:
     sys.exit(status)
 
 
-def _rehearse(flags: Sequence[str], env_file: str, login: dict[str, str]) -> int:
+def _rehearse(
+    flags: Sequence[str],
+    env_file: str,
+    login: dict[str, str],
+    verdicts: list[Verdict],
+    *,
+    drop_v2_keys: bool,
+) -> int:
+    """`verdicts` gets each as it is reached, so that an error hides none of the failures."""
     try:
         config = load_beside(flags, env_file)
     except ConfigError as error:
-        verdicts = [Verdict("flags", FAILED, text) for text in error.errors]
+        verdicts += [Verdict("flags", FAILED, text) for text in error.errors]
         verdicts += [Verdict("flags", NOTE, text) for text in error.notes]
-        return _report(verdicts, "This member")
+        return _report(verdicts, "This member", None)
     if config.secrets:
         raise CannotRehearse("etcd cannot use a secret. Add it after the switch")
     parent = os.environ.get("TMPDIR") or "/var/tmp"  # /tmp is often in memory, which etcd needs.
@@ -92,11 +104,9 @@ def _rehearse(flags: Sequence[str], env_file: str, login: dict[str, str]) -> int
         scratch_directory(parent) as scratch,
         _connect(config, **login) as client,
     ):
-        rehearsal = Rehearsal(config, scratch, TERMINAL)
-        status = _report(rehearsal.run(client), config.name)
-    if status == READY and rehearsal.forecast:
-        click.echo("\n".join(_describe(rehearsal.forecast)))
-    return status
+        rehearsal = Rehearsal(config, scratch, TERMINAL, may_drop_v2_keys=drop_v2_keys)
+        verdicts.extend(rehearsal.run(client))
+    return _report(verdicts, config.name, rehearsal.forecast)
 
 
 def _connect(
@@ -126,19 +136,30 @@ def _connect(
     )
 
 
-def _report(verdicts: Iterable[Verdict], name: str) -> int:
-    status = READY
-    for verdict in verdicts:
-        click.echo(": ".join(verdict))
-        if verdict.result == FAILED:
-            status = NOT_READY
-    click.echo(f"\n{name} is {'ready' if status == READY else 'NOT ready'} to switch.")
-    return status
+def _report(verdicts: Sequence[Verdict], name: str, forecast: Forecast | None) -> int:
+    if any(verdict.result == FAILED for verdict in verdicts):
+        click.echo(f"{name} is NOT ready to switch.")
+        _list(verdicts)
+        return NOT_READY
+    click.echo(f"{name} is ready to switch.")
+    if forecast:
+        pause, size = (
+            human_duration(math.ceil(forecast.pause)),
+            human_bytes(forecast.database_bytes),
+        )
+        click.echo(f"Writes will pause for about {pause}, if all members are switched at once.")
+        click.echo(f"The new database will take {size}, beside etcd's files.")
+    _list(verdicts)
+    if forecast:
+        click.echo(
+            "\nUntil the last member has switched, you can start etcd again, and lose nothing."
+        )
+        click.echo("\n".join(forecast.way_back))
+    return READY
 
 
-def _describe(forecast: Forecast) -> Iterator[str]:
-    pause = human_duration(math.ceil(forecast.pause))
-    yield f"\nWrites will pause for about {pause}, plus the time until all members are switched."
-    yield f"The new database will take {human_bytes(forecast.database_bytes)}, beside etcd's files."
-    yield "\nUntil the last member has switched, you can start etcd again, and lose nothing."
-    yield from forecast.way_back
+def _list(verdicts: Iterable[Verdict]) -> None:
+    """Print a paragraph for each kind of result."""
+    ordered = sorted(verdicts, key=lambda verdict: RESULTS.index(verdict.result))
+    for _, group in groupby(ordered, key=lambda verdict: verdict.result):
+        click.echo("".join(f"\n{': '.join(verdict)}" for verdict in group))

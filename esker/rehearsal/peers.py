@@ -6,6 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from typing import NamedTuple
 
 from esker.node.config.settings import NodeConfig
 from esker.node.files.etcd_files.directory import EtcdDirectory
@@ -14,8 +15,9 @@ from esker.node.identity.decide import ELECTION_SECONDS, Row, decide
 from esker.node.identity.description import Waiting
 from esker.node.identity.directory import etcd_files
 from esker.node.identity.facts import Flags, Heard, Report
+from esker.node.net.peer_address import AddressCheck
 from esker.node.net.peer_sockets import peer_sockets
-from esker.node.net.tls import client_listener, peer_dialer, peer_listener
+from esker.node.net.tls import Certificate, client_listener, peer_dialer, peer_listener
 from esker.node.runtime.logs import reason
 from esker.raft.net.sockets import PeerUrl, Sockets
 from esker.raft.wal.disk import OsDisk
@@ -23,31 +25,46 @@ from esker.raft.wal.disk import OsDisk
 PROBE_SECONDS = 5.0
 
 
+class _Probe(NamedTuple):
+    """Why no member of this cluster responds, or "". With TLS, also this side's IP address."""
+
+    failure: str
+    tls_source: str
+
+
 def check_certificates(config: NodeConfig, peer_urls: list[str]) -> dict[str, float]:
     """Load the files, and have the member connect to itself in memory, as a peer would.
 
     Return when each certificate expires, by flag. Raises OSError.
     """
-    clients, listener, dialer = client_listener(config), peer_listener(config), peer_dialer(config)
     for url in map(PeerUrl.parse, peer_urls):
-        if url.tls and listener and dialer:
-            there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-            client = dialer.context().wrap_bio(back, there, server_hostname=url.host)
-            context = listener.context()
-            context.sslobject_class = ssl.SSLObject  # There is no socket to send an alert to.
-            server = ssl.SSLContext.wrap_bio(context, there, back, server_side=True)
-            try:
-                for side in (client, server) * 3:
-                    with suppress(ssl.SSLWantReadError):
-                        side.do_handshake()
-                why = dialer.name_mismatch(client.getpeercert() or {})
-                why = why or listener.name_mismatch(server.getpeercert() or {})
-            except ssl.SSLError as error:
-                why = getattr(error, "verify_message", "") or str(error)
-            if why:
-                raise OSError(f"the other members would reject this one's peer certificate: {why}")
-    roles = filter(None, (clients, listener, dialer))
+        if url.tls:
+            _shake_hands(config, url.host)
+    roles = filter(None, (client_listener(config), peer_listener(config), peer_dialer(config)))
     return {flag: end for role in roles for flag, end in role.expiry().items()}
+
+
+def _shake_hands(config: NodeConfig, host: str) -> Certificate:
+    """Return the certificate that a peer would get from this member, if any. Raises OSError."""
+    listener, dialer = peer_listener(config), peer_dialer(config)
+    if not (listener and dialer):
+        return {}
+    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = dialer.context().wrap_bio(back, there, server_hostname=host)
+    context = listener.context()
+    context.sslobject_class = ssl.SSLObject  # There is no socket to send an alert to.
+    server = ssl.SSLContext.wrap_bio(context, there, back, server_side=True)
+    try:
+        for side in (client, server) * 3:
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+        why = dialer.name_mismatch(client.getpeercert() or {})
+        why = why or listener.name_mismatch(server.getpeercert() or {})
+    except ssl.SSLError as error:
+        why = getattr(error, "verify_message", "") or str(error)
+    if why:
+        raise OSError(f"the other members would reject this one's peer certificate: {why}")
+    return server.getpeercert() or {}
 
 
 def obstacles(config: NodeConfig, found: EtcdDirectory) -> Iterator[str]:
@@ -55,14 +72,17 @@ def obstacles(config: NodeConfig, found: EtcdDirectory) -> Iterator[str]:
     if config.force_new_cluster:
         effect = "drop the other members" if len(found.members) > 1 else "bump the revision"
         yield f"--force-new-cluster is set, so esker would {effect}. Remove that flag"
-    failures = asyncio.run(_probe_all(config, found))
+    own_urls = [url for each in found.members if found.member == each.ID for url in each.peerURLs]
+    probes = asyncio.run(_probe_all(config, found))
+    failures = {url: probe.failure for url, probe in probes.items()}
+    others = (probe for url, probe in probes.items() if url not in own_urls)
+    yield from _rejections(config, own_urls, {probe.tls_source for probe in others} - {""})
     reports = [
         Report(Waiting(cluster=found.cluster, member=each.ID, etcd=found.progress), url)
         for each in found.members
         for url in each.peerURLs
         if found.member != each.ID and not failures[url]
     ]
-    own_urls = [url for each in found.members if found.member == each.ID for url in each.peerURLs]
     heard = Heard(reports, ELECTION_SECONDS, was_reached=not all(map(failures.get, own_urls)))
     facts = Flags.of(config), etcd_files(found), heard
     decision = decide(*facts)
@@ -78,27 +98,38 @@ def obstacles(config: NodeConfig, found: EtcdDirectory) -> Iterator[str]:
         yield f"esker would be {advice.reason}. {advice.text}"
 
 
-async def _probe_all(config: NodeConfig, found: EtcdDirectory) -> dict[str, str]:
+def _rejections(config: NodeConfig, own_urls: list[str], sources: set[str]) -> Iterator[str]:
+    """Check the addresses that this member connects from, as peers with its flags and DNS would."""
+    hosts = [url.host for url in map(PeerUrl.parse, own_urls) if url.tls]
+    if config.peer_skip_client_san_verification or not hosts:
+        return
+    certificate = _shake_hands(config, hosts[0])
+    for source in sorted(sources):
+        if why := asyncio.run(AddressCheck().mismatch(certificate, source)):
+            yield f"the other members would reject its connections from {source}, because {why}"
+
+
+async def _probe_all(config: NodeConfig, found: EtcdDirectory) -> dict[str, _Probe]:
     sockets, urls = peer_sockets(config), [url for each in found.members for url in each.peerURLs]
-    failures = await asyncio.gather(*(_probe(sockets, url, found.cluster) for url in urls))
-    return dict(zip(urls, failures, strict=True))
+    probes = await asyncio.gather(*(_probe(sockets, url, found.cluster) for url in urls))
+    return dict(zip(urls, probes, strict=True))
 
 
-async def _probe(sockets: Sockets, url: str, cluster: int) -> str:
-    """Dial as esker would. Return why no member of this cluster responds there, or ""."""
-    reader = asyncio.StreamReader()
+async def _probe(sockets: Sockets, url: str, cluster: int) -> _Probe:
+    """Dial as esker would."""
+    reader, address, source = asyncio.StreamReader(), PeerUrl.parse(url), ""
     try:
         async with asyncio.timeout(PROBE_SECONDS):
-            address = PeerUrl.parse(url)
             transport = await sockets.connect(address, lambda: asyncio.StreamReaderProtocol(reader))
             with closing(transport):
+                source = transport.get_extra_info("sockname")[0] if address.tls else ""
                 transport.write(b"GET /members HTTP/1.0\r\n\r\n")
                 head = await reader.readuntil(b"\r\n\r\n")
     except TimeoutError:
-        return "no response"
+        return _Probe("no response", source)
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-        return "it does not respond as etcd's peer port does"
+        return _Probe("it does not respond as etcd's peer port does", source)
     except OSError as error:
-        return reason(error)
+        return _Probe(reason(error), source)
     is_same = b"\r\nx-etcd-cluster-id: %x\r\n" % cluster in head.lower()
-    return "" if is_same else "that is not a member of this cluster"
+    return _Probe("" if is_same else "that is not a member of this cluster", source)

@@ -13,7 +13,8 @@ from esker.node.config.settings import STANDARD_OUTPUT, NodeConfig
 from esker.node.net.tls_expiry import WARNING_SECONDS, format_time
 from esker.node.runtime.logs import STREAMS
 
-OK, NOTE, FAILED = "ok", "note", "FAILED"
+RESULTS = FAILED, WARNING, OK, NOTE = "FAILED", "warning", "ok", "note"
+"""In the order of the report. A warning needs a decision, and a note is a routine difference."""
 
 
 class Verdict(NamedTuple):
@@ -27,6 +28,12 @@ def on_flags(config: NodeConfig) -> Iterator[Verdict]:
     yield from (Verdict("flags", FAILED, problem) for problem in problems)
     if not problems:
         yield Verdict("flags", OK, "esker accepts them")
+    if not config.auto_compaction_retention:
+        detail = (
+            "esker compacts old revisions by itself, which etcd does not with these flags. To keep"
+            " all history, add --auto-compaction-retention=0"
+        )
+        yield Verdict("flags", WARNING, detail)
     yield from (Verdict("flags", NOTE, note) for note in (*config.notes, *_other_defaults(config)))
 
 
@@ -53,12 +60,7 @@ def _shared_addresses(config: NodeConfig) -> Iterator[str]:
 
 
 def _other_defaults(config: NodeConfig) -> Iterator[str]:
-    if not config.auto_compaction_retention:
-        yield (
-            "esker compacts old revisions by itself, which etcd does not with these flags. To keep"
-            " all history, add --auto-compaction-retention=0"
-        )
-    elif config.auto_compacts and config.compaction[0] != "space":
+    if config.auto_compacts and config.compaction[0] != "space":
         yield "esker keeps less history than the retention if the quota needs the room"
     if not config.cors:
         yield "web pages from other origins will be rejected, unless --cors lists them"
@@ -70,14 +72,12 @@ def on_certificates(config: NodeConfig, expiry: Mapping[str, float]) -> Iterator
     """For certificates that esker accepts. `expiry` is by flag."""
     if expiry:
         yield Verdict("certificates", OK, "esker accepts this member's")
-    notes = [
-        f"--{flag} expires at {format_time(end)}"
-        for flag, end in expiry.items()
-        if end - time.time() < WARNING_SECONDS
-    ]
+    for flag, end in expiry.items():
+        if end - time.time() < WARNING_SECONDS:
+            yield Verdict("certificates", WARNING, f"--{flag} expires at {format_time(end)}")
     if config.trusted_ca_file:
-        notes.append(
+        detail = (
             "unlike etcd, esker rejects clients whose RSA key has fewer than 2048 bits. To test a"
             " client's certificate, give it in --cert and --key"
         )
-    yield from (Verdict("certificates", NOTE, note) for note in notes)
+        yield Verdict("certificates", NOTE, detail)

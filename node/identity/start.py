@@ -40,6 +40,8 @@ log = logging.getLogger("esker.repair")
 
 _EARLY_POLL_SECONDS, _EARLY_SECONDS = 0.05, 2.0
 """The members of a new cluster usually start together, and should find each other quickly."""
+_SWITCH_POLL_SECONDS = 0.1
+"""Writes are paused while a peer converts etcd's data."""
 DELETED_SECONDS = 5.0
 """How long an operator who has deleted the data directory gets to put another in its place."""
 _CAUSES = {Row.REPLACED: Cause.REPLACED, Row.RIVAL: Cause.RIVAL, Row.LOST_WRITES: Cause.LOST_WRITES}
@@ -241,6 +243,8 @@ class Start:
         await self._report(advice, lambda: self._salvaged(advice))
         is_early = self.survey.heard.seconds < _EARLY_SECONDS
         pause = 0 if is_early else began + PROBE_SECONDS - self._now()
+        if files.condition is Condition.ETCD and decision.row is Row.OTHER_FOUNDER:
+            pause = _SWITCH_POLL_SECONDS
         await asyncio.sleep(max(pause, _EARLY_POLL_SECONDS))
 
     async def _work_on(self, state: str, work: Coroutine[None, None, None]) -> None:

@@ -19,6 +19,7 @@ from contextlib import suppress
 
 from esker.node.net.tls import Certificate, is_valid_for
 
+HOSTS_FILE = "/etc/hosts"
 THREADS_MAX = 16
 """Enough for the name and the address of every peer, so that none waits for another's lookup."""
 
@@ -31,8 +32,32 @@ def _addresses_of(name: str) -> list[str]:
 
 
 def _names_of(address: str) -> list[str]:
-    name, aliases, _ = socket.gethostbyaddr(address)
-    return [name, *aliases]
+    """All of them, as in Go. The C library returns only the first line or PTR record, and a pod
+    has one for each of its services.
+    """
+    if names := _names_in_hosts_file(address):
+        return names
+    import dns.exception  # Slow to import, and rarely needed.
+    import dns.resolver
+
+    try:
+        return [record.to_text() for record in dns.resolver.Resolver().resolve_address(address)]
+    except dns.exception.Timeout:
+        return []
+    except dns.exception.DNSException:  # The system may have other sources.
+        name, aliases, _ = socket.gethostbyaddr(address)
+        return [name, *aliases]
+
+
+def _names_in_hosts_file(address: str) -> list[str]:
+    names = []
+    with suppress(OSError), open(HOSTS_FILE, errors="replace") as lines:
+        for line in lines:
+            with suppress(ValueError):  # It is empty, or has no address.
+                host, *listed = line.partition("#")[0].split()
+                if _plain(host) == address:
+                    names += listed
+    return names
 
 
 class AddressCheck:

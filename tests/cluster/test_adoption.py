@@ -6,6 +6,7 @@ import hashlib
 import json
 import os
 import shutil
+import socket
 import subprocess
 from collections.abc import Callable, Iterable
 from itertools import count
@@ -367,6 +368,21 @@ def test_halfway_through_the_switch_the_advice_is_to_finish_it(new_cluster: NewC
     for member in switched:
         refused = recover(member, "--lost=n1", "--yes")
         assert refused.returncode == 1 and "finish the switch" in refused.stderr
+
+
+def test_a_switching_member_extends_systemd_s_timeout(
+    new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    first, second = cluster = started(new_cluster(2), ANY_ETCD)
+    kill(cluster)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(address := f"\0{tmp_path.name}-{os.getpid()}")
+        manager.settimeout(60)
+        first.command = COMMAND
+        first.start(environment={"NOTIFY_SOCKET": "@" + address[1:]})
+        assert manager.recv(100) == b"EXTEND_TIMEOUT_USEC=90000000"
+        switch([second])
+        wait_until("it is ready", lambda: manager.recv(100) == b"READY=1")
 
 
 def test_only_the_most_recent_survivor_can_be_forced(new_cluster: NewCluster) -> None:

@@ -112,7 +112,8 @@ def test_etcd_deployment(
                 stderr=subprocess.STDOUT,
             )
         try:
-            assert manager.recv(100) == b"READY=1"
+            while (message := manager.recv(100)) != b"READY=1":
+                assert message.startswith(b"EXTEND_TIMEOUT_USEC=")
         finally:
             process.terminate()
             code = process.wait(STOP_SECONDS)

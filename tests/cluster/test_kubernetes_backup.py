@@ -1,4 +1,4 @@
-"""The runbooks docs/restore.md and docs/moving-from-etcd.md, under a running API server."""
+"""The runbooks docs/restore.md and docs/moving-to-new-machines.md, under a running API server."""
 
 from __future__ import annotations
 

@@ -11,11 +11,13 @@ import signal
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
 from esker.node.storage import adoption
-from esker.process.launcher import COMMAND
+from esker.process.launcher import COMMAND, initial_cluster
+from esker.rehearsal.verdicts import RESULTS
 from tests.cluster.backups import ModelWriter, restore_into
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
@@ -81,6 +83,9 @@ def test_a_busy_cluster_is_ready_and_then_switches(new_cluster: NewCluster, etcd
         wait_until("some writes", lambda: writer.revision > 100, 60)
         cluster[0].client.compact(50)
         output = rehearse(cluster[1], 0)
+    assert output.startswith("n2 is ready")
+    results = re.findall(r"(?m)^\w+: (\w+): ", output)
+    assert results == sorted(results, key=RESULTS.index) and {"ok", "note"} <= {*results}
     assert "--max-wals has no effect" in output and "Writes will pause for about" in output
     found = re.search(r"has (\d+) at revision (\d+), like etcd on n1, n2, n3", output)
     assert found, output
@@ -132,6 +137,39 @@ def test_a_certificate_that_only_etcd_accepts(tmp_path: Path) -> None:
         assert f"certificates: FAILED: --peer-cert-file {weak[0]}" in rehearse(member, 1)
         switch(cluster)
         assert member.wait_exit() == 1 and "cannot load the certificate" in member.log()
+
+
+def test_a_peer_certificate_for_another_address(tmp_path: Path) -> None:
+    """The members listen on the addresses in their certificates, but connect from 127.0.0.1."""
+    authority, skip = Authority(tmp_path / "tls"), "experimental-peer-skip-client-san-verification"
+    usage = subprocess.run([ANY_ETCD.etcd, "--help"], capture_output=True, check=False)
+    if f"--{skip}".encode() not in usage.stdout + usage.stderr:
+        skip = skip.removeprefix("experimental-")
+    with secure_cluster(tmp_path, authority, 2, clients=False) as cluster:
+        for member in cluster:
+            member.peer_url = member.peer_url.replace("127.0.0.1", "127.0.0.2")
+            authority.issue(member.name, host="", address="127.0.0.2")
+        for member in cluster:
+            member.flags |= {"initial-cluster": initial_cluster(cluster), skip: "true"}
+        first, _ = started(cluster, ANY_ETCD)
+        rehearse(first, 0)
+        for member in cluster:
+            del member.flags[skip]
+        (failure,) = re.findall("FAILED: .*", rehearse(first, 1))
+        assert "from 127.0.0.1" in failure
+        switch(cluster)
+        says(first, "rejected 127.0.0.1")
+
+
+def test_v2_keys_must_be_given_up(new_cluster: NewCluster) -> None:
+    usage = subprocess.run([ANY_ETCD.etcd, "--help"], capture_output=True, check=False)
+    if b"--enable-v2" not in usage.stdout + usage.stderr:
+        pytest.skip("this etcd has no v2 API")
+    (member,) = serving(new_cluster, enable_v2="true")
+    rehearse(member, 0)
+    urlopen(Request(f"{member.client_url}/v2/keys/old", b"value=1", method="PUT")).close()
+    assert "--drop-v2-keys" in rehearse(member, 1)
+    rehearse(member, 0, "--drop-v2-keys")
 
 
 # -- Each way in which the adoption refuses. These faults leave etcd running.

@@ -143,8 +143,9 @@ def _records(segments: Sequence[str]) -> Iterator[tuple[_Kind, bytes]]:
                 break
             yield kind, contents
             offset = end + (head >> 56 & 7)
-        rest = data[offset:].rstrip(b"\0")
-        if rest and not (path == segments[-1] and _is_torn(rest, offset)):
+        if data.endswith(bytes(max(len(data) - offset, 0))):  # `rstrip` takes 0.2 s for 64 MB.
+            continue
+        if not (path == segments[-1] and _is_torn(data[offset:].rstrip(b"\0"), offset)):
             raise ConversionError(f"{path} is damaged at byte {offset}")
 
 

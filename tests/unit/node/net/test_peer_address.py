@@ -6,9 +6,13 @@ import asyncio
 import socket
 import threading
 from ipaddress import ip_address
+from types import SimpleNamespace
 
+import dns.resolver
+import dns.rrset
 import pytest
 
+from esker.node.net import peer_address
 from esker.node.net.peer_address import AddressCheck
 
 ADDRESSES = {"n1.example": ["10.0.0.9", "10.0.0.1"], "six.example": ["fd00::1"]}
@@ -79,3 +83,19 @@ async def test_a_lookup_that_hangs_delays_no_match_and_is_not_repeated() -> None
     finally:
         released.set()
     assert len(asked) <= 1
+
+
+@pytest.mark.parametrize("source", ["hosts", "DNS"])
+async def test_every_name_of_an_address_counts(source: str, tmp_path, monkeypatch) -> None:
+    names = ["a.one.example.", "b.two.example.", "c.three.example."]
+    lines = ["# comment", "", "nonsense here", "10.0.0.3 d.four.example"]
+    lines += [f"10.0.0.2 {name} # e.four.example" for name in names if source == "hosts"]
+    (tmp_path / "hosts").write_text("\n".join(lines))
+    records = dns.rrset.from_text("2.0.0.10.in-addr.arpa.", 60, "IN", "PTR", *names)
+    resolver = SimpleNamespace(resolve_address=lambda _: records if source == "DNS" else [])
+    monkeypatch.setattr(peer_address, "HOSTS_FILE", tmp_path / "hosts")
+    monkeypatch.setattr(dns.resolver, "Resolver", lambda: resolver)
+    check = AddressCheck(addresses_of)
+    for domain in ("one", "two", "three"):
+        assert not await check.mismatch(certificate(f"*.{domain}.example"), "10.0.0.2")
+    assert await check.mismatch(certificate("*.four.example"), "10.0.0.2")
