@@ -12,8 +12,10 @@ from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.views.main import SEARCH_VAR, ChangeList
 from django.core.exceptions import ImproperlyConfigured
 from django.core.paginator import Paginator
+from django.utils.formats import localize
 from django.utils.html import format_html, format_html_join
 from django.utils.text import Truncator
+from django.utils.timezone import template_localtime
 
 from esker.client import Error
 from esker.django import listing
@@ -39,7 +41,8 @@ class _ChangeList(ChangeList):
         super().get_results(request)
         self.paginator = Paginator(list(map(_instance, _search(request))), self.list_per_page)
         self.result_list = self.paginator.get_page(self.page_num).object_list
-        self.result_count, self.multi_page = self.paginator.count, self.paginator.num_pages > 1
+        self.result_count = self.full_result_count = self.paginator.count
+        self.multi_page = self.paginator.num_pages > 1
         self.can_show_all = False
 
 
@@ -69,13 +72,17 @@ def _instance(row: Row) -> Task:
     return task
 
 
+def _local(seconds: float | None) -> object:
+    return localize(template_localtime(moment(seconds)))
+
+
 def _json(value: object) -> object:
     text = json.dumps(value, indent=2, ensure_ascii=False).encode(errors="backslashreplace")
     return format_html("<pre>{}</pre>", text.decode())
 
 
 class TaskAdmin(admin.ModelAdmin):
-    list_display = "name", "state", "time", "attempts", "queue", "last_error"
+    list_display = "name", "state", "last_error", "time", "attempts", "queue"
     list_filter = [_StateFilter]
     search_fields = ["id"]
     search_help_text = "A part of a task's name, or its ID"
@@ -84,8 +91,8 @@ class TaskAdmin(admin.ModelAdmin):
     show_full_result_count = False
     actions = "retry", "cancel"
     fields = (
-        *("name", "state", "time", "backend", "queue", "enqueued", "attempts", "workers"),
-        *("arguments", "return_value", "errors"),
+        *("name", "state", "errors", "arguments", "return_value"),
+        *("enqueued", "time", "attempts", "workers", "queue", "backend"),
     )
 
     def get_queryset(self, _request: object) -> object:
@@ -149,10 +156,10 @@ class TaskAdmin(admin.ModelAdmin):
         return "Done, without a result" if is_unstorable else STATES[task.row.state]
 
     def time(self, task: Task) -> object:
-        return moment(task.row.time)
+        return _local(task.row.time)
 
     def enqueued(self, task: Task) -> object:
-        return moment(task.row.record.enqueued_at)
+        return _local(task.row.record.enqueued_at)
 
     def attempts(self, task: Task) -> int:
         return len(task.row.record.worker_ids)
@@ -170,7 +177,7 @@ class TaskAdmin(admin.ModelAdmin):
         for path, text in task.row.record.errors[-1:]:
             name = path.rpartition(".")[2]
             lines = (line for line in reversed(text.splitlines()) if name in line.split(": ")[0])
-            return Truncator(next(lines, name)).chars(120)
+            return Truncator(next(lines, name).replace(path, name, 1)).chars(120)
         return ""
 
     def errors(self, task: Task) -> object:

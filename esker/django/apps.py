@@ -6,6 +6,7 @@ import logging
 import sys
 import warnings
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from django.apps import AppConfig
@@ -15,6 +16,9 @@ from django.db import Error
 from esker.django import databases
 
 log = logging.getLogger("esker.django")
+
+_SECONDS = 3
+"""A database that does not respond must not keep the site from starting."""
 
 
 class EskerConfig(AppConfig):
@@ -37,8 +41,8 @@ def check_outbox(**_: object) -> list[Any]:
         return []
     problems = []
     for alias in databases.with_outbox():
-        with suppress(Error):  # While an image is built, for example, there is no database.
-            if not databases.is_migrated(alias):
+        with suppress(Error, TimeoutError):  # While an image is built, there is no database.
+            if not databases.on_own_connections(partial(databases.is_migrated, alias), _SECONDS):
                 problem = (
                     f"The database {alias!r} has no table for the outbox,"
                     " so a task cannot be enqueued in its transactions."
@@ -52,7 +56,7 @@ def _report_in_web_server() -> None:
     """A web server runs no system checks, so the first order would be the first to notice."""
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Accessing the database during app initialization")
-        problems = databases.on_own_connections(check_outbox)
+        problems = check_outbox()
     databases.close_pools()
     for problem in problems:
         if not problem.is_silenced():

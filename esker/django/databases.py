@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from datetime import UTC, datetime
 from pathlib import PurePath
+from threading import Thread
 from typing import Any, TypeVar
 
 from django.db import DEFAULT_DB_ALIAS, connections, router
@@ -74,17 +75,22 @@ def identity() -> str:
     return ""
 
 
-def on_own_connections(query: Callable[[], Result]) -> Result:
+def on_own_connections(query: Callable[[], Result], timeout: float | None = None) -> Result:
     """Call `query` outside of the caller's transaction and event loop, and leave nothing open."""
+    outcome: Future[Result] = Future()
 
-    def call() -> Result:
+    def call() -> None:
         try:
-            return query()
+            outcome.set_result(query())
+        except BaseException as error:
+            outcome.set_exception(error)
         finally:
             connections.close_all()
 
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(call).result()
+    thread = Thread(target=call, daemon=True)
+    thread.start()
+    thread.join(timeout)
+    return outcome.result(timeout=0)
 
 
 def close_pools() -> None:

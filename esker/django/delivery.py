@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from django.db import Error as DatabaseError
 from django.db.models import Min
 
-from esker.client import NoSpace, OutcomeUnknown, Unavailable
+from esker.client import OutcomeUnknown, Rejected, Unavailable
 from esker.django import databases
 from esker.django.outbox import Outbox, records_in
 from esker.django.records import Record
@@ -139,7 +139,7 @@ class Delivery:
                     horizon = min(horizon, oldest)
                     try:
                         delivered += self._sweep_queue(rows.filter(queue=queue), announce)
-                    except NoSpace as error:
+                    except Rejected as error:
                         problem = str(error)
             except DatabaseError as error:
                 horizon, problem = -inf, f"the database {alias!r}: {error}"

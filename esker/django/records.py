@@ -171,7 +171,7 @@ class Record(msgspec.Struct, omit_defaults=True):
             kwargs=self.kwargs,
             backend=alias,
             errors=[
-                framework.TaskError(exception_class_path=path, traceback=text)
+                framework.TaskError(exception_class_path=path, traceback=text.rstrip("\n") + "\n")
                 for path, text in self.errors
             ],
             worker_ids=list(self.worker_ids),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import random
 import signal
+import socket
 import subprocess
 import time
 
@@ -82,6 +83,14 @@ def test_a_missing_migration_is_reported_at_startup(new_project: Project) -> Non
     new_project.migrate()
     assert reports() == (False, False)
     assert new_project.manage("makemigrations", "--check", "--dry-run").returncode == 0
+
+
+def test_a_silent_database_does_not_stop_the_site_from_starting(new_project: Project) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = dict(zip(("HOST", "PORT"), silent.getsockname(), strict=True))
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", **address}
+        done = new_project.run("-m", "web", DATABASE=json.dumps(database))
+    assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.timeout(300)

@@ -3,6 +3,7 @@
 from datetime import timedelta
 from unittest import TestCase as PlainTestCase
 
+from django.core.management import CommandError, call_command
 from django.db import transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 from django.utils import timezone
@@ -41,6 +42,9 @@ class Usual(TestCase):
         assert [each.return_value for each in run_tasks()] == [1, 1, "locked"]
         again.refresh()
         assert again.status == "SUCCESSFUL"
+
+    def test_no_worker_starts(self):
+        self.assertRaises(CommandError, call_command, "esker_worker")
 
     def test_leave_a_task(self):
         assert echo.enqueue("left").status == "READY"

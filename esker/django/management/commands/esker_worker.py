@@ -65,13 +65,8 @@ class Command(BaseCommand):
                 kv = cluster.connect(
                     backend.config, stack, fail_fast=False, retry_timeout=None, on_retry=self._warn
                 )
-                retired = _inspect(backend, kv, queues, adopt=options["adopt"])
+                duties = _duties(backend, kv, pool, queues, options)
                 worker = Worker(backend, kv, pool, periodic)
-                duties = [partial(chores.expire_failures, backend, kv, [*queues, *retired])]
-                if databases.with_outbox():
-                    duties.append(partial(chores.sweep_outbox, backend, kv, pool))
-                if options["health_file"]:
-                    duties.append(partial(chores.show_health, backend, kv, options["health_file"]))
                 terms = {name: options[name] for name in ("concurrency", "drain", "ttl")}
                 schedules = ", ".join(periodic) or "none"
                 greeting = (
@@ -107,6 +102,8 @@ class Command(BaseCommand):
 
 
 def _backend(alias: str) -> TaskBackend:
+    if databases.are_for_tests():
+        raise CommandError("it would run real tasks on the test database; call run_tasks instead")
     if alias not in framework.task_backends:
         raise CommandError(f"TASKS has no {alias!r}")
     backend = framework.task_backends[alias]
@@ -117,12 +114,22 @@ def _backend(alias: str) -> TaskBackend:
 
 def _chosen(backend: TaskBackend, named: Sequence[str]) -> list[str]:
     if backend.queues and (unknown := set(named) - backend.queues):
-        log.warning(
-            "QUEUES does not have %s, so no new task goes there", ", ".join(sorted(unknown))
-        )
+        log.warning("QUEUES does not have %s, so it gets no new tasks", ", ".join(sorted(unknown)))
     if not (named or backend.queues):
         raise CommandError("QUEUES is empty, so name the queues to work on")
     return sorted(set(named) or backend.queues)
+
+
+def _duties(
+    backend: TaskBackend, kv: Client, pool: ProcessPool, queues: list[str], options: dict[str, Any]
+) -> list[partial[Coroutine[None, None, None]]]:
+    retired = _inspect(backend, kv, queues, adopt=options["adopt"])
+    duties = [partial(chores.expire_failures, backend, kv, [*queues, *retired])]
+    if databases.with_outbox():
+        duties.append(partial(chores.sweep_outbox, backend, kv, pool))
+    if options["health_file"]:
+        duties.append(partial(chores.show_health, backend, kv, options["health_file"]))
+    return duties
 
 
 def _inspect(backend: TaskBackend, kv: Client, queues: Sequence[str], *, adopt: bool) -> list[str]:
