@@ -91,7 +91,8 @@ class TaskBackend(framework.BaseTaskBackend):
             record = Outbox(self.alias).find(task_id)
         elif not (record := self.store().find(task_id, self.queues)) or record.id != task_id:
             # It may be in the outbox, or may have just left it.
-            record = Outbox(self.alias).find(task_id) or self.store().find(task_id, self.queues)
+            record = databases.even_on_a_loop(lambda: Outbox(self.alias).find(task_id))
+            record = record or self.store().find(task_id, self.queues)
         return record and replace(record, id=task_id)
 
     def check(self, **_kwargs: object) -> Iterator[Any]:

@@ -10,6 +10,7 @@ from pathlib import PurePath
 from threading import Thread
 from typing import Any, TypeVar
 
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
 Result = TypeVar("Result")
@@ -91,6 +92,14 @@ def on_own_connections(query: Callable[[], Result], timeout: float | None = None
     thread.start()
     thread.join(timeout)
     return outcome.result(timeout=0)
+
+
+def even_on_a_loop(query: Callable[[], Result]) -> Result:
+    """Django lets a coroutine call `enqueue` and `get_result`, but not the ORM."""
+    try:
+        return query()
+    except SynchronousOnlyOperation:
+        return on_own_connections(query)
 
 
 def close_pools() -> None:

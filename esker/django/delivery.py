@@ -80,7 +80,9 @@ class Delivery:
         if not self._with_outbox:
             self._store().add(record)
         elif not self._try_to_add(record):
-            Outbox(self._alias).save(record, self._with_outbox[:1])
+            databases.even_on_a_loop(
+                lambda: Outbox(self._alias).save(record, self._with_outbox[:1])
+            )
             return
         announce(record)
 

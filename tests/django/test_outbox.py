@@ -63,6 +63,7 @@ def test_a_site_works_during_an_outage(project: Project, alone: Member) -> None:
     project.call("commits.only_outside_of_a_transaction")
     alone.start()
     wait_until("they have run", lambda: len(echoes(project)) == 3)
+    project.call("commits.look_from_a_coroutine")
 
 
 def test_a_full_queue_fails_no_transaction(project: Project) -> None:

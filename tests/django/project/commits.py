@@ -1,5 +1,6 @@
 """Tasks and transactions, for test_outbox.py."""
 
+import asyncio
 import os
 import random
 import signal
@@ -113,7 +114,17 @@ def during_an_outage():
 
 
 def only_outside_of_a_transaction():
-    echo.enqueue("the first to notice")
+    async def view():
+        echo.enqueue("the first to notice")
+
+    asyncio.run(view())
+
+
+def look_from_a_coroutine():
+    async def view():
+        raises(TaskResultDoesNotExist, echo.get_result, "unknown")
+
+    asyncio.run(view())
 
 
 def fill_the_queue():
