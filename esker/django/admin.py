@@ -24,6 +24,7 @@ from esker.django.models import Task
 from esker.django.records import moment
 
 _ROWS_OF_ONE_STATE, _ROWS_OF_EACH_STATE = 2000, 100
+_REPLACED = "have a later call with the same unique key"
 
 
 class _StateFilter(admin.SimpleListFilter):
@@ -136,12 +137,15 @@ class TaskAdmin(admin.ModelAdmin):
         if request.POST.get("select_across") == "1":
             ids = [row.record.id for row in _search(request)]
         with _reporting_errors(request):
-            for row in filter(None, map(listing.find, ids)):
-                if action(row):
+            for task_id in ids:
+                row = listing.find(task_id)
+                if row and row.record.id == task_id and action(row):
                     done += 1
                     self.log_change(request, _instance(row), f"{verb} {row.record.task}.")
             if done < len(ids):
-                messages.warning(request, f"Skipped {len(ids) - done} that {excuse}.")
+                messages.warning(
+                    request, f"Skipped {len(ids) - done} that {excuse}, or {_REPLACED}."
+                )
         if done:
             messages.success(request, f"{verb} {done} of {len(ids)}.")
 

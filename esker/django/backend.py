@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from django.apps import apps
 from django.core import checks
 from msgspec.structs import replace
 
@@ -47,7 +49,9 @@ class TaskBackend(framework.BaseTaskBackend):
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
         self.config = Options.of(alias, self.options)
-        self.delivery = Delivery(alias, self.store)
+        namespace = self.config.client.get("namespace")
+        self.outbox_name = f"{os.fsdecode(namespace)}:{alias}" if namespace else alias
+        self.delivery = Delivery(self.outbox_name, self.store)
 
     @property
     def client(self) -> BlockingClient:
@@ -88,14 +92,16 @@ class TaskBackend(framework.BaseTaskBackend):
     def find(self, task_id: str) -> Record | None:
         """For a call with a unique key, return the state of the latest one with that key."""
         if databases.are_for_tests():
-            record = Outbox(self.alias).find(task_id)
+            record = Outbox(self.outbox_name).find(task_id)
         elif not (record := self.store().find(task_id, self.queues)) or record.id != task_id:
             # It may be in the outbox, or may have just left it.
-            record = databases.even_on_a_loop(lambda: Outbox(self.alias).find(task_id))
+            record = databases.even_on_a_loop(lambda: Outbox(self.outbox_name).find(task_id))
             record = record or self.store().find(task_id, self.queues)
         return record and replace(record, id=task_id)
 
     def check(self, **_kwargs: object) -> Iterator[Any]:
+        if not apps.is_installed("esker.django"):
+            yield checks.Error('INSTALLED_APPS lacks "esker.django".', id="esker.E002")
         for name, periodic in self.config.schedules.items():
             try:
                 self.record_of(periodic)

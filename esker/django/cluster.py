@@ -15,25 +15,31 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import esker
-from esker.client import BlockingClient, Client
+from esker.client import BlockingClient, Client, Unavailable
 from esker.django import databases
 from esker.django.options import Options
 from esker.django.store import Store
 
 
 def connect(options: Options, stack: ExitStack, **defaults: Any) -> Client:
-    """Return a client. An embedded member runs until `stack` is closed."""
-    settings = defaults | options.client
+    """Return a client. An embedded member runs until `stack` is closed. Raises Unavailable."""
     if options.endpoints:
-        return esker.connect(options.endpoints, **{"secret": options.secret, **settings})
-    member = esker.serve(
-        options.directory,
-        name=options.name,
-        peers=options.peers,
-        secret=options.secret,
-        **options.flags,
-    )
-    return stack.enter_context(member).connect(**settings)
+        return esker.connect(
+            options.endpoints, **{"secret": options.secret, **defaults, **options.client}
+        )
+    try:
+        member = stack.enter_context(
+            esker.serve(
+                options.directory,
+                name=options.name,
+                peers=options.peers,
+                secret=options.secret,
+                **options.flags,
+            )
+        )
+    except esker.ServeError as error:
+        raise Unavailable(str(error)) from None  # Its frames have the secret.
+    return member.connect(**defaults | options.client)
 
 
 class _Opened:

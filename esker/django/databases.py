@@ -45,8 +45,19 @@ def is_migrated(alias: str) -> bool:
 
 
 def in_transaction() -> list[Any]:
-    """Return the connections on which a write would not be committed at once."""
-    return [each for each in connections.all() if each.in_atomic_block or is_manual(each)]
+    """Return the connections on which a write would not be committed immediately.
+
+    If another than the default never has AUTOCOMMIT, the program may only read it, and never
+    commit. So it counts only in an atomic block.
+    """
+    return [
+        each
+        for each in connections.all()
+        if each.in_atomic_block
+        or (
+            is_manual(each) and (each.alias == DEFAULT_DB_ALIAS or each.settings_dict["AUTOCOMMIT"])
+        )
+    ]
 
 
 def is_manual(database: Any) -> bool:
@@ -55,7 +66,7 @@ def is_manual(database: Any) -> bool:
         return not database.commit_on_exit
     if database.connection is not None:
         return not database.autocommit
-    return database.alias == DEFAULT_DB_ALIAS and not database.settings_dict["AUTOCOMMIT"]
+    return not database.settings_dict["AUTOCOMMIT"]
 
 
 def identity() -> str:

@@ -6,7 +6,8 @@
 
 Whatever stops the second step, the third repeats it, and the receipt keeps that from adding the
 task twice. If several databases are in a transaction, each gets a row, and the task needs them all.
-Outside of a transaction, the job is put directly, and gets a row only if the cluster is down.
+Outside of a transaction, the job is put directly with its receipt, and gets a row only if the
+cluster does not respond.
 """
 
 from __future__ import annotations
@@ -37,10 +38,12 @@ _PAUSE_SECONDS = 10
 _HEAD_START_SECONDS = 2
 """The workers leave younger rows to the process that has written them."""
 _TRANSACTION_SECONDS_MAX = 86400
+_OUTAGE_SECONDS_MAX = 86400
+"""How long receipts are kept for the rows of a database that cannot be read."""
 _SWEEP_ROWS = 200
 
 _paused_until: dict[str, float] = {}
-"""By the backend's alias."""
+"""By the outbox's name."""
 
 
 class Swept(NamedTuple):
@@ -52,10 +55,12 @@ class Swept(NamedTuple):
 
 
 class Delivery:
-    """`store` opens the cluster. `announce` is called for a task when it has been added."""
+    """`name` is that of the outbox, and `store` opens the cluster. `announce` is called for a task
+    when it has been added.
+    """
 
-    def __init__(self, alias: str, store: Callable[[], Store]) -> None:
-        self._alias, self._store = alias, store
+    def __init__(self, name: str, store: Callable[[], Store]) -> None:
+        self._name, self._store = name, store
 
     @cached_property
     def _with_outbox(self) -> list[str]:
@@ -63,7 +68,7 @@ class Delivery:
 
     def add(self, record: Record, announce: Announce, is_transactional: bool) -> None:
         if databases.are_for_tests():
-            outbox = Outbox(self._alias)
+            outbox = Outbox(self._name)
             # That is how Django and pytest-django stop a test that must not use the database.
             with suppress(AssertionError, RuntimeError):
                 outbox.save(record, outbox.databases())
@@ -80,9 +85,7 @@ class Delivery:
         if not self._with_outbox:
             self._store().add(record)
         elif not self._try_to_add(record):
-            databases.even_on_a_loop(
-                lambda: Outbox(self._alias).save(record, self._with_outbox[:1])
-            )
+            databases.even_on_a_loop(lambda: Outbox(self._name).save(record, self._with_outbox[:1]))
             return
         announce(record)
 
@@ -90,16 +93,22 @@ class Delivery:
         if self._is_paused():
             return False
         try:
-            self._store().hurried.add(record)
+            self._store().hurried.add_once(record)
         except (Unavailable, OutcomeUnknown) as error:
             self._pause(error)
             return False
         return True
 
     def _add_on_commit(self, record: Record, announce: Announce, in_transaction: list[Any]) -> None:
-        aliases = [each.alias for each in in_transaction if each.alias in self._with_outbox]
+        outbox = Outbox(self._name)
+        aliases = [
+            each.alias
+            for each in in_transaction
+            if each.alias in self._with_outbox
+            and (each.alias == self._with_outbox[0] or outbox.can_write(each.alias))
+        ]
         atomic = [each for each in in_transaction if not databases.is_manual(each)]
-        Outbox(self._alias).save(record, aliases)
+        outbox.save(record, aliases)
         if not aliases:
             _after_commits(atomic, partial(self._add_now, record, announce))
         elif len(atomic) == len(in_transaction):
@@ -110,22 +119,22 @@ class Delivery:
         if not self._is_paused():
             try:
                 # Otherwise a worker was quicker, and its receipt may be gone by now.
-                if Outbox(self._alias).has_all_rows_of(record):
+                if Outbox(self._name).has_all_rows_of(record):
                     self._deliver(record, announce)
             except Exception as error:
                 self._pause(error)
 
     def _deliver(self, record: Record, announce: Announce) -> None:
         is_added = self._store().hurried.add_once(record)
-        Outbox(self._alias).delete(record)
+        Outbox(self._name).delete(record)
         if is_added:
             announce(record)
 
     def _is_paused(self) -> bool:
-        return time.monotonic() < _paused_until.get(self._alias, -inf)
+        return time.monotonic() < _paused_until.get(self._name, -inf)
 
     def _pause(self, error: Exception) -> None:
-        _paused_until[self._alias] = time.monotonic() + _PAUSE_SECONDS
+        _paused_until[self._name] = time.monotonic() + _PAUSE_SECONDS
         log.warning("tasks wait in the outbox, from which a worker will take them: %s", error)
 
     def sweep(self, announce: Announce) -> Swept:
@@ -136,7 +145,7 @@ class Delivery:
             try:
                 if not databases.is_migrated(alias):
                     continue
-                rows = Outbox(self._alias).rows(alias).filter(created__lt=due)
+                rows = Outbox(self._name).rows(alias).filter(created__lt=due)
                 for queue, oldest in rows.order_by().values_list("queue").annotate(Min("created")):
                     horizon = min(horizon, oldest)
                     try:
@@ -144,7 +153,8 @@ class Delivery:
                     except Rejected as error:
                         problem = str(error)
             except DatabaseError as error:
-                horizon, problem = -inf, f"the database {alias!r}: {error}"
+                horizon = min(horizon, due - _OUTAGE_SECONDS_MAX)
+                problem = f"the database {alias!r}: {error}"
         return Swept(delivered, horizon, problem)
 
     def _sweep_queue(self, rows: Any, announce: Announce) -> int:
@@ -157,17 +167,14 @@ class Delivery:
         return 0
 
     def _sweep_up(self, record: Record, announce: Announce) -> bool:
-        outbox = Outbox(self._alias)
+        outbox = Outbox(self._name)
         if not outbox.has_all_rows_of(record):
             if time.time() - (record.enqueued_at or 0) > _TRANSACTION_SECONDS_MAX:
                 names = " and ".join(record.databases)
                 log.warning("dropping %s, which not all of %s have committed", record.task, names)
                 outbox.delete(record)
             return False
-        if self._store().hurried.has(record):  # A direct put, whose response was lost.
-            outbox.delete(record)
-        else:
-            self._deliver(record, announce)
+        self._deliver(record, announce)
         return True
 
 

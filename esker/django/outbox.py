@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any
+
+from django.db import Error as DatabaseError
+from django.db import transaction
 
 from esker.django import databases
 from esker.django.records import Record
@@ -12,19 +16,34 @@ from esker.django.records import Record
 class Outbox:
     """A task has a row in each of its record's `databases`.
 
-    The rows of tests have another name, so no worker takes them even if a test writes to the real
-    database.
+    `name` tells it from the outboxes of other backends and sites in the same table. The rows of
+    tests have another one, so no worker takes them even if a test writes to the real database.
     """
 
-    def __init__(self, alias: str) -> None:
+    def __init__(self, name: str) -> None:
         self.is_for_tests = databases.are_for_tests()
-        self._name = f"test:{alias}" if self.is_for_tests else alias
+        self._name = f"test:{name}" if self.is_for_tests else name
 
     def databases(self) -> list[str]:
-        """Return the aliases of those that can have rows."""
+        """Return the aliases of those that can have rows. Only the first has to be reachable."""
+        aliases = databases.with_outbox()
         if self.is_for_tests:
-            return databases.with_outbox()[:1]
-        return list(filter(databases.is_migrated, databases.with_outbox()))
+            return aliases[:1]
+        found = list(filter(databases.is_migrated, aliases[:1]))
+        for alias in aliases[1:]:
+            with suppress(DatabaseError):
+                if databases.is_migrated(alias):
+                    found.append(alias)
+        return found
+
+    def can_write(self, database: str) -> bool:
+        """A read-only replica can be in a transaction too, as with ATOMIC_REQUESTS."""
+        try:
+            with transaction.atomic(database):
+                self.rows(database).filter(id="").update(queue="")
+        except DatabaseError:
+            return False
+        return True
 
     def rows(self, database: str) -> Any:
         """Return a query set, with the oldest first."""
@@ -33,9 +52,9 @@ class Outbox:
 
     def save(self, record: Record, aliases: Sequence[str]) -> None:
         record.databases = list(aliases)
-        for database in aliases:
+        for database, row_id in _places(record):
             self.rows(database).create(
-                id=record.id,
+                id=row_id,
                 backend=self._name,
                 queue=record.queue,
                 created=record.enqueued_at,
@@ -50,11 +69,17 @@ class Outbox:
         return next(filter(self.has_all_rows_of, records), None)
 
     def has_all_rows_of(self, record: Record) -> bool:
-        return all(self.rows(each).filter(id=record.id).exists() for each in record.databases)
+        return all(self.rows(each).filter(id=row_id).exists() for each, row_id in _places(record))
 
     def delete(self, record: Record) -> None:
-        for database in record.databases:
-            self.rows(database).filter(id=record.id).delete()
+        for database, row_id in _places(record):
+            self.rows(database).filter(id=row_id).delete()
+
+
+def _places(record: Record) -> Iterator[tuple[str, str]]:
+    """Two aliases may be one database, where the second row with an ID would wait for the first."""
+    for position, database in enumerate(record.databases):
+        yield database, f"{record.id}+{position}" if position else record.id
 
 
 def records_in(rows: Any) -> list[Record]:

@@ -5,19 +5,20 @@ Times are in Unix seconds, so they do not depend on `USE_TZ`.
 
 from __future__ import annotations
 
-import hashlib
 import inspect
 import json
 import secrets
 import time
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, Literal
 
 import msgspec
 from django.conf import settings
 from django.utils import timezone
+from django.utils.crypto import salted_hmac
 from msgspec.structs import replace
 
 from esker.client import JobInfo
@@ -83,8 +84,10 @@ class Record(msgspec.Struct, omit_defaults=True):
 
     @classmethod
     def new(cls, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Record:
-        """Raises TypeError or ValueError if the call cannot be stored."""
+        """Raises TypeError or ValueError if the call cannot be stored, or could never run."""
         stored_args, stored_kwargs = storable([args, kwargs], "a task's arguments")
+        context = [None] if task.takes_context else []
+        _signature_of(task.func).bind(*context, *stored_args, **stored_kwargs)
         run_after = task.run_after.timestamp() if task.run_after else None
         if run_after and run_after > _RUN_AFTER_MAX:
             raise ValueError("`run_after` must be before the year 2262")
@@ -188,6 +191,12 @@ def _new_id(queue: str, job_id: str) -> str:
     return f"{tag_of(queue)}{-int(time.time()) & 0xFFFFFFFF:08x}{secrets.token_hex(10)}"
 
 
+@lru_cache(1000)
+def _signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """A decorator may supply some of the arguments, so the function inside says nothing."""
+    return inspect.signature(function, follow_wrapped=False)
+
+
 def _job_id_by_key(task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> str:
     """Return "" if the task has no unique key."""
     if (template := getattr(task, "unique_key", None)) is None:
@@ -199,7 +208,8 @@ def _job_id_by_key(task: Any, args: Sequence[object], kwargs: Mapping[str, objec
         key = template.format_map(call.arguments)
     except LookupError as error:
         raise ValueError(f"the `unique_key` of {task.module_path} has no {error}") from None
-    digest = hashlib.sha256(json.dumps([task.module_path, key]).encode()).hexdigest()
+    # Whoever knows an ID can read the result, so it must not follow from the arguments.
+    digest: str = salted_hmac(task.module_path, json.dumps(key), algorithm="sha256").hexdigest()
     return tag_of(str(task.queue_name)) + digest[:28]
 
 

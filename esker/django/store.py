@@ -82,7 +82,8 @@ class Store:
                 f"the tasks of TASKS[{self._alias!r}] in this cluster belong to another database"
                 f" ({owner.value.decode()}), not to this one ({own or 'not migrated'}). Give a"
                 " second site its own DIRECTORY, or a `namespace` in CLIENT. If this database"
-                " replaces the other, run `manage.py esker_worker --adopt` once."
+                " replaces the other, start a worker with --adopt, which runs the old tasks against"
+                " it. To start afresh instead, stop the site and delete the cluster's data."
             )
         self._is_ours = True
 

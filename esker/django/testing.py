@@ -34,7 +34,7 @@ def run_tasks() -> list[Any]:
 
 def _waiting() -> Iterator[tuple[TaskBackend, Record]]:
     for backend in all_backends():
-        outbox = Outbox(backend.alias)
+        outbox = Outbox(backend.outbox_name)
         if not (outbox.is_for_tests and outbox.databases()):
             raise ImproperlyConfigured("run_tasks needs Django's test environment and a database")
         for record in records_in(outbox.rows(outbox.databases()[0])):
@@ -49,7 +49,7 @@ def _order(record: Record) -> tuple[float, int]:
 
 def _run(backend: TaskBackend, record: Record) -> Any:
     """The waiting calls with the same unique key are one task."""
-    rows = Outbox(backend.alias).rows(record.databases[0])
+    rows = Outbox(backend.outbox_name).rows(record.databases[0])
     calls = records_in(rows.filter(id__startswith=job_id_of(record.id)))
     ids = [each.id for each in calls if each.status == "READY"]
 

@@ -20,6 +20,8 @@ from esker.django.store import Keys, has_earlier_record, job_of
 
 log = logging.getLogger("esker.django")
 
+_ATTEMPTS_MIN = 25
+"""The queue's own limit leaves room for a task that allows more than MAX_ATTEMPTS."""
 _REPORT_SECONDS = 30
 """The time limit for log handlers, and for the receivers of signals outside of an attempt."""
 
@@ -63,7 +65,7 @@ class Worker:
                         concurrency=concurrency,
                         drain=drain,
                         ttl=ttl,
-                        max_attempts=self._options.max_attempts,
+                        max_attempts=max(self._options.max_attempts, _ATTEMPTS_MIN),
                         is_isolated=True,
                     )
                 )
@@ -98,14 +100,14 @@ class Worker:
         self, child: Child, job: Job, record: Record
     ) -> tuple[ChildFailed | None, dict[str, Any]]:
         """Return the arguments of `job.end`."""
-        terms: dict[str, Any] = {}
+        terms: dict[str, Any] = {"max_attempts": self._options.max_attempts}
         try:
             if record.task not in self._policies:
                 self._policies[record.task] = await child.call(
                     Runner.policy_of, record.task, job=job
                 )
             terms["max_attempts"], limit = self._policies[record.task]
-            # The queue stops a job that keeps losing its workers only at MAX_ATTEMPTS.
+            # The queue stops a job that keeps losing its workers only at its own limit.
             causes = [path for path, _ in record.errors[-2:]]
             if job.attempt > terms["max_attempts"] and causes == [JOB_LOST] * 2:
                 raise ChildFailed("the task has no attempts left", JOB_LOST)
@@ -113,6 +115,7 @@ class Worker:
         except ChildFailed as failure:
             return failure, terms
         if isinstance(result, Decision):
+            child.replace_after_job()
             is_final = result.retry_after is None
             terms |= {"max_attempts": 1} if is_final else {"retry_after": result.retry_after}
             return result.failure, terms

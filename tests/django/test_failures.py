@@ -15,6 +15,7 @@ def test_the_admin(new_project: Project, alone: Member) -> None:
     project.migrate()
     worker = project.worker("default")
     project.call("staff.look_retry_and_cancel")
+    project.call("staff.act_on_a_replaced_call")
     worker.terminate()
     worker.wait(30)
     alone.kill()

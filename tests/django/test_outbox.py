@@ -43,9 +43,33 @@ def test_manual_commits(project: Project) -> None:
     assert echoes(project) == ["committed", "committed in a block"]
 
 
-def test_a_finished_task_is_not_delivered_again(project: Project, alone: Member) -> None:
+def test_a_manual_database_that_is_only_read_holds_no_task_back(project: Project) -> None:
+    project.call("commits.beside_a_manual_database", OTHER=json.dumps({"AUTOCOMMIT": False}))
+
+
+@pytest.mark.parametrize("options", ["", "-c default_transaction_read_only=on"])
+def test_a_second_alias_of_one_database(new_project: Project, postgresql, options: str) -> None:
+    other = postgresql | {"OPTIONS": {"options": f"-c statement_timeout=20s {options}"}}
+    new_project.variables = {"DATABASE": json.dumps(postgresql)}
+    new_project.migrate()
+    new_project.call("commits.through_two_aliases", OTHER=json.dumps(other))
+
+
+def test_an_unreachable_second_database_hides_no_result(project: Project) -> None:
+    project.call("commits.look_from_a_coroutine", OTHER=json.dumps({"NAME": "missing/other.db"}))
+
+
+def test_a_member_that_cannot_start_is_an_outage(project: Project) -> None:
+    project.options = {"SECRET": "s" * 32, "FLAGS": {"no_such_flag": 1}}
+    project.call("commits.without_a_member")
+
+
+@pytest.mark.parametrize("fault", ["die_after_the_put", "lose_a_response"])
+def test_a_finished_task_is_not_delivered_again(
+    project: Project, alone: Member, fault: str
+) -> None:
     project.options = {"ENDPOINTS": [alone.client_url], "RESULT_TTL": 1}
-    task_id = project.run("-m", "drive", "call", "commits.die_after_the_put").stdout.strip()
+    task_id = project.run("-m", "drive", "call", f"commits.{fault}").stdout.strip()
     with esker.connect_blocking(alone.client_url) as kv:
         kv.put(old := "tasks/default/receipts/old", str(int(time.time()) - 3600))
         project.worker()
@@ -81,6 +105,7 @@ def test_a_missing_migration_is_reported_at_startup(new_project: Project) -> Non
         return "esker.W001" in check.stderr, "migrate" in server.stderr
 
     assert reports() == (True, True)
+    assert new_project.manage("esker_worker").returncode == 1
     new_project.migrate()
     assert reports() == (False, False)
     assert new_project.manage("makemigrations", "--check", "--dry-run").returncode == 0

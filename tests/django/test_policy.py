@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import esker
 from esker.client import BlockingClient, read_schedule
 from tests.cluster.harness import Member, wait_until
@@ -46,6 +48,22 @@ def test_lost_workers_count_against_a_tasks_own_limit(project: Project, alone: M
     assert project.notes() == ["charging"] * 2
 
 
+def test_lost_workers_leave_a_task_its_higher_limit(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url], "MAX_ATTEMPTS": 1}
+    project.enqueue("export")
+    for attempt in (1, 2, 3):
+        worker = project.worker("--ttl=2")
+        project.wait_for_note("exporting", attempt)
+        worker.kill()
+
+
+def test_a_retry_ends_the_processes_of_its_attempt(project: Project) -> None:
+    project.worker()
+    project.enqueue("convert")
+    wait_until("it has started one", project.notes)
+    wait_until("that has ended", lambda: not Path("/proc", project.notes()[0]).exists())
+
+
 def test_a_key_makes_a_task_unique_while_it_waits(project: Project) -> None:
     merged = project.call("releases.share_a_key")
     project.worker("--concurrency=1")
@@ -64,6 +82,10 @@ def test_a_call_follows_a_running_task_with_its_key(project: Project, alone: Mem
         (project.home / "go").touch()
         wait_until("both have run", lambda: not queue.count())
     assert project.notes() == ["waiting go"] * 2
+
+
+def test_a_mistake_in_a_schedule_names_it(new_project: Project) -> None:
+    new_project.call("releases.write_schedules_as_for_celery")
 
 
 def test_periodic_tasks_do_not_overlap_or_pile_up(project: Project, alone: Member) -> None:

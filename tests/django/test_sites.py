@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 import esker
-from tests.cluster.harness import Member
+from tests.cluster.harness import Member, wait_until
 from tests.django.conftest import Project
 
 SITE_TESTS = Path(__file__).with_name("project") / "site_tests.py"
@@ -48,7 +49,7 @@ def test_a_second_site_is_refused(project: Project, alone: Member) -> None:
     for other in (namesake, copy, database("unmigrated/default.db")):
         for command in ("django", "esker_worker"), ("drive", "enqueue", "echo", "second"):
             done = project.run("-m", *command, **other)
-            assert done.returncode == 1 and "--adopt" in done.stderr
+            assert done.returncode == 1 and re.search("--adopt|migrate` first", done.stderr)
     with esker.connect_blocking(alone.client_url) as kv:
         assert [job.id for job in kv.queue("tasks/default.default").list()] == [first]
 
@@ -65,3 +66,16 @@ def test_a_second_site_is_refused(project: Project, alone: Member) -> None:
     project.variables = copy
     project.worker()
     project.reach(project.enqueue("take_a_lock"), "SUCCESSFUL")
+
+
+def test_sites_with_one_database_keep_their_own_tasks(project: Project, alone: Member) -> None:
+    project.options = {"ENDPOINTS": [alone.client_url], "CLIENT": {"namespace": "a/"}}
+    project.run("-m", "drive", "call", "commits.die_after_the_commit")
+    project.options["CLIENT"] = {"namespace": "b/"}
+    project.call("commits.other_code_raises")
+    project.worker()
+    project.wait_for_note("echo after a callback")
+    project.options["CLIENT"] = {"namespace": "a/"}
+    project.worker(NOTES="notes of a")
+    wait_until("its own worker runs it", (project.home / "notes of a").exists)
+    assert "echo not put" not in project.notes()

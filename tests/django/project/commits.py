@@ -9,13 +9,15 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from unittest import TestCase, mock
 
-from django.db import connection, transaction
+from django.conf import settings
+from django.db import connection, connections, transaction
 from shop import echo, note
 
-from esker.client import QueueFull
+from esker.client import OutcomeUnknown, QueueFull, Unavailable
 from esker.django.framework import TaskResultDoesNotExist, signals
 from esker.django.models import Task
 from esker.django.outbox import Outbox
+from esker.django.store import Store
 
 raises = TestCase().assertRaises
 
@@ -65,6 +67,7 @@ def other_code_raises():
     with transaction.atomic():
         never = echo.using(run_after=datetime(9000, 1, 1, tzinfo=UTC))
         raises(ValueError, never.enqueue, "never")
+        raises(TypeError, echo.enqueue, "one argument", "too many")
         echo.enqueue("before a receiver")
         echo.enqueue("after a receiver")
 
@@ -163,3 +166,38 @@ def print_orders():
     cursor = connection.cursor()
     cursor.execute("select name from orders")
     print(*(name for (name,) in cursor.fetchall()))
+
+
+def beside_a_manual_database():
+    connections["other"].cursor().execute("select 1")
+    with transaction.atomic():
+        echo.enqueue("in a transaction")
+    echo.enqueue("outside of one")
+    assert waiting() == 2
+
+
+def through_two_aliases():
+    with transaction.atomic(), transaction.atomic("other"):
+        echo.enqueue("once")
+    assert waiting() == 1 and not Task.objects.exists()
+
+
+def lose_a_response():
+    add_once = Store.add_once
+
+    def add_and_time_out(*arguments):
+        add_once(*arguments)
+        raise OutcomeUnknown("timed out")
+
+    with mock.patch.object(Store, "add_once", add_and_time_out):
+        print(echo.enqueue("put").id)
+    Task.objects.update(created=time.time() + 3600)
+
+
+def without_a_member():
+    secret = settings.OPTIONS["SECRET"]
+    with raises(Unavailable) as raised:
+        echo.get_result("unknown")
+    assert raised.exception.__suppress_context__
+    assert secret not in repr(echo.get_backend().config)
+    assert echo.enqueue("later").id == Task.objects.get().id

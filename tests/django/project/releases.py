@@ -1,9 +1,14 @@
 """What another release of the site does with stored tasks, for test_life.py and test_policy.py."""
 
+from datetime import timedelta
+from unittest import TestCase
+
+from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
 from shop import echo, reach, reindex, wait_for_once
 
 from esker.django.framework import task_backends
+from esker.django.options import Options
 
 
 def read_the_result_of_a_deleted_task(task_id):
@@ -38,3 +43,14 @@ def follow_a_running_task():
     reach(wait_for_once.enqueue("go"), "RUNNING")
     for _ in range(3):
         wait_for_once.enqueue("go")
+
+
+def write_schedules_as_for_celery():
+    def options(**entry):
+        schedules = {"poll": {"task": "shop.echo", **entry}}
+        return Options.of("default", {"DIRECTORY": "kv", "SCHEDULES": schedules})
+
+    assert options(every=timedelta(minutes=1)).schedules["poll"].every == 60
+    for mistake in {"schedule": 60}, {"every": "60"}:
+        with TestCase().assertRaisesRegex(ImproperlyConfigured, "'poll'"):
+            options(**mistake)

@@ -15,6 +15,7 @@ DATABASES = {
     for name in ("default", "other")
 }
 DATABASES["default"] |= json.loads(os.environ.get("DATABASE", "{}"))
+DATABASES["other"] |= json.loads(os.environ.get("OTHER", "{}"))
 OPTIONS = json.loads(os.environ["OPTIONS"])
 TASKS = {
     "default": {

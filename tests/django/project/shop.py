@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 import time
 from datetime import timedelta
@@ -109,6 +110,23 @@ def query():
 def reindex(number, reason=""):
     note("reindex", number)
     return number
+
+
+@task(unique_key="{customer}")
+def notify(customer):
+    raise DoNotRetry
+
+
+@task(max_attempts=10)
+def export():
+    note("exporting")
+    time.sleep(600)
+
+
+@task
+def convert():
+    note(subprocess.Popen(["sleep", "600"]).pid)
+    raise Retry(after=600)
 
 
 @task(unique_key="")

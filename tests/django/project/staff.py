@@ -1,17 +1,20 @@
 """Requests to the admin, for test_failures.py."""
 
+from datetime import timedelta
+
 from django.contrib.admin.models import LogEntry
 from django.contrib.auth.models import Permission, User
 from django.db import transaction
 from django.test import Client
-from shop import echo, fail_with, reach, wait_for
+from django.utils import timezone
+from shop import echo, fail_with, notify, reach, wait_for
 
 LIST = "/admin/esker/task/"
 MARKUP = "<script>alert(1)</script>"
 
 
 def user_who_can(*actions):
-    user = User.objects.create(username="+".join(actions) or "nothing", is_staff=True)
+    user, _ = User.objects.get_or_create(username="+".join(actions) or "nothing", is_staff=True)
     names = [f"{action}_task" for action in actions]
     user.user_permissions.set(Permission.objects.filter(codename__in=names))
     client = Client(SERVER_NAME="127.0.0.1")
@@ -70,3 +73,12 @@ def look_during_an_outage():
     client = user_who_can("view", "retry", "cancel")
     assert listed(client) == {result.id}
     assert "shop.echo" in client.get(f"{LIST}{result.id}/change/").text
+
+
+def act_on_a_replaced_call():
+    client, old = user_who_can("view", "retry", "cancel"), reach(notify.enqueue(1), "FAILED")
+    new = notify.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
+    for action in "cancel", "retry":
+        act(client, action, old)
+        assert listed(client, state="delayed") == {new.id}
+    assert act(client, "cancel", new) == "FAILED"

@@ -375,7 +375,8 @@ class Attempt:
             self._wake(None)
         if is_stored and isinstance(outcome := self._held.outcome, Move) and outcome.is_burial:
             job_id = outcome.entry.id.decode(errors="replace")
-            log.warning("the job %r of the queue %r is now a dead letter", job_id, self._name)
+            queue = self._name.decode(errors="replace")
+            log.warning("the job %r of the queue %r is now a dead letter", job_id, queue)
 
     def _wake(self, error: Error | None) -> None:
         if self._waiter is not None and not self._waiter.done():

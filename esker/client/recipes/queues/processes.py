@@ -150,6 +150,11 @@ class Child:
         self._take, self._time_limit = take, time_limit
         self.process: _Process | None = None
 
+    def replace_after_job(self) -> None:
+        """Treat it as if its function had raised, which kills the processes that it has started."""
+        if self.process is not None:
+            self.process.has_failed = True
+
     async def call(
         self, *arguments: object, job: Job | None = None, time_limit: float | None = None
     ) -> Any:

@@ -35,7 +35,7 @@ class Worker:
         consumer: Callable[[], Consumer | None],
         is_closed: Callable[[], bool],
     ) -> None:
-        self._name, self._handler = name, handler
+        self._name, self._handler = name.decode(errors="replace"), handler
         self._take, self._consumer, self._is_closed = take, consumer, is_closed
         self._stopping = asyncio.Event()
         self._last_problem = ""

@@ -135,6 +135,8 @@ def _duties(
 def _inspect(backend: TaskBackend, kv: Client, queues: Sequence[str], *, adopt: bool) -> list[str]:
     """Wait for the cluster, and check whose its tasks are. Return the queues that are retired."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    if databases.with_outbox() and not databases.on_own_connections(databases.identity):
+        raise CommandError("run `manage.py migrate` first: this database has no outbox")
     with BlockingClient(Client(kv.settings, kv.endpoints)) as client:
         store = Store(client, backend.alias, backend.config)
         store.check_database(adopt=adopt)
