@@ -168,7 +168,11 @@ class Delivery:
 
     def _sweep_up(self, record: Record, announce: Announce) -> bool:
         outbox = Outbox(self._name)
-        if not outbox.has_all_rows_of(record):
+        try:
+            is_committed = outbox.has_all_rows_of(record)
+        except DatabaseError:  # The sweep of that database reports it.
+            return False
+        if not is_committed:
             if time.time() - (record.enqueued_at or 0) > _TRANSACTION_SECONDS_MAX:
                 names = " and ".join(record.databases)
                 log.warning("dropping %s, which not all of %s have committed", record.task, names)

@@ -100,7 +100,9 @@ def find(task_id: str) -> Row | None:
 
 
 def retry(row: Row) -> bool:
-    return row.backend.store().queue(row.record.queue).retry(job_id_of(row.record.id))
+    """In any other state, this could revive an earlier call with the same unique key."""
+    queue = row.backend.store().queue(row.record.queue)
+    return row.state in ("dead", "delayed") and queue.retry(job_id_of(row.record.id))
 
 
 def cancel(row: Row) -> bool:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
 from django.db import Error as DatabaseError
-from django.db import transaction
+from django.db import connections, transaction
 
 from esker.django import databases
 from esker.django.records import Record
+
+_READ_ONLY_STATES = "25006", "42501"
+"""PostgreSQL translates its messages. The pattern is for those of SQLite and MySQL."""
+_READ_ONLY = re.compile(r"read.?only|command denied", re.IGNORECASE)
 
 
 class Outbox:
@@ -41,8 +46,11 @@ class Outbox:
         try:
             with transaction.atomic(database):
                 self.rows(database).filter(id="").update(queue="")
-        except DatabaseError:
-            return False
+        except DatabaseError as error:
+            code = getattr(error.__cause__, "sqlstate", getattr(error.__cause__, "pgcode", None))
+            if code in _READ_ONLY_STATES or _READ_ONLY.search(str(error)):
+                return False
+            raise
         return True
 
     def rows(self, database: str) -> Any:
@@ -79,7 +87,8 @@ class Outbox:
 def _places(record: Record) -> Iterator[tuple[str, str]]:
     """Two aliases may be one database, where the second row with an ID would wait for the first."""
     for position, database in enumerate(record.databases):
-        yield database, f"{record.id}+{position}" if position else record.id
+        if database in connections:  # A later release of the site may have dropped the alias.
+            yield database, f"{record.id}+{position}" if position else record.id
 
 
 def records_in(rows: Any) -> list[Record]:

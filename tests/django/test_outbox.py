@@ -59,6 +59,21 @@ def test_an_unreachable_second_database_hides_no_result(project: Project) -> Non
     project.call("commits.look_from_a_coroutine", OTHER=json.dumps({"NAME": "missing/other.db"}))
 
 
+def test_a_second_database_that_is_down_holds_up_only_its_own_tasks(project: Project) -> None:
+    project.run("-m", "drive", "call", "commits.in_both_databases")
+    project.call("commits.other_code_raises")
+    worker = project.worker(OTHER=json.dumps({"NAME": "missing/other.db"}))
+    project.wait_for_note("echo after a callback")
+    worker.terminate()
+    worker.wait(30)
+    project.worker()
+    project.wait_for_note("echo both")
+
+
+def test_a_second_database_without_the_table_is_an_error(project: Project) -> None:
+    project.call("commits.in_a_database_without_the_table", OTHER=json.dumps({"NAME": "new.db"}))
+
+
 def test_a_member_that_cannot_start_is_an_outage(project: Project) -> None:
     project.options = {"SECRET": "s" * 32, "FLAGS": {"no_such_flag": 1}}
     project.call("commits.without_a_member")

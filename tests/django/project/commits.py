@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from unittest import TestCase, mock
 
 from django.conf import settings
-from django.db import connection, connections, transaction
+from django.db import OperationalError, connection, connections, transaction
 from shop import echo, note
 
 from esker.client import OutcomeUnknown, QueueFull, Unavailable
@@ -201,3 +201,14 @@ def without_a_member():
     assert raised.exception.__suppress_context__
     assert secret not in repr(echo.get_backend().config)
     assert echo.enqueue("later").id == Task.objects.get().id
+
+
+def in_both_databases():
+    with transaction.atomic(), transaction.atomic("other"):
+        transaction.on_commit(die)
+        echo.enqueue("both")
+
+
+def in_a_database_without_the_table():
+    with raises(OperationalError), transaction.atomic("other"):
+        echo.enqueue("unprotected")

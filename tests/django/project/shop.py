@@ -113,8 +113,9 @@ def reindex(number, reason=""):
 
 
 @task(unique_key="{customer}")
-def notify(customer):
-    raise DoNotRetry
+def notify(customer, fails=True):
+    if fails:
+        raise DoNotRetry
 
 
 @task(max_attempts=10)

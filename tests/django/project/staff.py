@@ -82,3 +82,7 @@ def act_on_a_replaced_call():
         act(client, action, old)
         assert listed(client, state="delayed") == {new.id}
     assert act(client, "cancel", new) == "FAILED"
+    reach(notify.enqueue(2), "FAILED")
+    done = reach(notify.enqueue(2, fails=False), "SUCCESSFUL")
+    act(client, "retry", done)
+    assert not LogEntry.objects.filter(object_id=done.id).exists()
