@@ -19,12 +19,13 @@ from tests.docs.pages import steps
 
 
 def test_other_commands_start_no_member_and_report_mistakes(project: Project) -> None:
-    project.options = {"SCHEDULES": {"nightly": {"task": "shop.echo", "cron": "0 3 * * *"}}}
+    project.options = {"SCHEDULES": {"nightly": {"task": "shop.crash", "cron": "0 3 * * *"}}}
     assert project.run("-m", "django", "migrate").returncode == 0
     assert not (project.home / "kv").exists()
     for options, word in (
         ({"SCHEDULES": {"nightly": {"task": "os.getpid", "every": 1}}}, "esker.E001"),
         ({"SCHEDULES": {"nightly": {"task": "shop.echo", "cron": "0 25 * * *"}}}, "0 25"),
+        ({"SCHEDULES": {"nightly": {"task": "shop.echo", "every": 1}}}, "'value'"),
         ({"RESULT_TLL": 1}, "RESULT_TLL"),
     ):
         project.options = options
@@ -122,7 +123,8 @@ def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone
         worker.kill()
         assert project.reach(task_id, "READY")["attempts"] == attempt
     project.worker()
-    assert [kind for kind, _ in project.reach(task_id, "FAILED")["errors"]] == ["JobLost"] * 2
+    assert {kind for kind, _ in project.reach(task_id, "FAILED")["errors"]} == {"JobLost"}
+    assert project.notes() == ["waiting ever"] * 2
 
 
 def test_a_worker_stops_during_an_outage(project: Project, alone: Member) -> None:
