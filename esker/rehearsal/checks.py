@@ -28,7 +28,7 @@ from esker.snapshots.reporter import Reporter
 ATTEMPTS = 3
 """A copy is spoiled if it catches etcd in the middle of a write, or overlaps a compaction."""
 NETWORK_BYTES_PER_SECOND = 100e6
-MEETING_SECONDS = 0.5
+MEETING_SECONDS = 1.5
 """How long the members take to find each other, and to elect a leader."""
 
 
