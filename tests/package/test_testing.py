@@ -51,7 +51,7 @@ def test_plugin_imports_neither_the_server_nor_the_members() -> None:
     """Every pytest run in the user's environment loads the plugin."""
     show = "import sys, esker.pytest_plugin; print(*(m for m in sys.modules if m[:5] == 'esker'))"
     done = subprocess.run([sys.executable, "-c", show], capture_output=True, text=True, check=True)
-    assert sorted(done.stdout.split()) == ["esker", "esker.pytest_plugin"]
+    assert sorted(done.stdout.split()) == ["esker", "esker.pytest_plugin", "esker.started"]
 
 
 def test_clear_deletes_all_traces_of_a_test(cluster: Cluster) -> None:
