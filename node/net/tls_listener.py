@@ -121,8 +121,11 @@ class TlsListener:
 
     def close(self) -> None:
         """Stop accepting, and drop unfinished handshakes. Established connections stay open."""
-        for task in [*self._acceptors, *self._pending]:
+        for task in self._acceptors:
             task.cancel()
+        for task in self._pending:
+            # One that is canceled before its first step would leave its connection open.
+            self._loop.call_soon(task.cancel)
         for listening in self.sockets:
             listening.close()
         self.sockets = []

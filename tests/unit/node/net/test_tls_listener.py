@@ -10,6 +10,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -232,6 +233,32 @@ def test_a_dial_that_is_canceled_during_the_handshake_logs_nothing(
 ) -> None:
     run(canceled_dial, peer_sockets(config_of(ours)))
     assert caplog.text == ""
+
+
+async def close_at_every_step(config: NodeConfig) -> None:
+    async def connect(port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"\x16")
+        with closing(writer):
+            await reader.read()
+
+    listeners = []  # The garbage collector would close what they have forgotten.
+    for steps in range(12):
+        listener = await listen_tls(peer_listener(config), asyncio.Protocol, "127.0.0.1", 0)
+        listeners.append(listener)
+        await asyncio.sleep(0)
+        client = asyncio.create_task(connect(listener.sockets[0].getsockname()[1]))
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        listener.close()
+        with suppress(ConnectionError):
+            await client
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # A canceled `sock_accept` drops its result.
+def test_closing_leaves_no_client_waiting(ours: Authority) -> None:
+    """A starting member replaces its listener while its peers dial."""
+    uvloop.run(asyncio.wait_for(close_at_every_step(config_of(ours)), 20))
 
 
 async def without_certificates() -> None:
