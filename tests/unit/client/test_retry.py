@@ -263,7 +263,7 @@ def test_importing_the_client_does_not_import_the_server() -> None:
     code = "import sys, esker; esker.connect(); print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     packages = {name.split(".")[1] for name in loaded if name.startswith("esker.")}
-    assert packages == {"client", "protocol"}
+    assert packages == {"client", "protocol", "started"}
     assert not {"aiohttp", "lmdb", "click", "cryptography", "dns", "h2"} & set(loaded)
 
 
