@@ -65,7 +65,8 @@ def fuzzer(seed: int) -> str:
 
 
 def etcd(seed: int) -> str:
-    return f"env ESKER_SEED={seed} python -m pytest -q -n0 tests/cluster/test_random_requests.py"
+    path = "tests/cluster/node/services/test_random_requests.py"
+    return f"env ESKER_SEED={seed} python -m pytest -q -n0 {path}"
 
 
 KINDS: dict[str, Command] = {

@@ -8,7 +8,7 @@ from statistics import median
 
 from tests.bench.rig import Rig, cpu_seconds, row
 from tests.cluster.harness import Cluster
-from tests.cluster.kubernetes import CONFIG_MAPS, PROGRAM, ApiServer
+from tests.cluster.programs.kubernetes import CONFIG_MAPS, PROGRAM, ApiServer
 
 
 async def create_and_list(rig: Rig, cluster: Cluster, count: int) -> None:

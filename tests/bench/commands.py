@@ -11,9 +11,9 @@ from tests.bench import kubernetes_objects
 from tests.bench.json_api import under_load
 from tests.bench.rig import ESKERCTL, LIMIT_SECONDS, PREFIX, Rig, key, megabytes, row, run
 from tests.cluster.backups import BackupProcess
-from tests.cluster.client import prefix_end
 from tests.cluster.etcd_programs import REFERENCE
 from tests.cluster.harness import Cluster
+from tests.cluster.json_client import prefix_end
 
 
 def program(rig: Rig, cluster: Cluster) -> tuple[str, ...]:

@@ -9,9 +9,9 @@ import re
 from pathlib import Path
 
 from tests.bench.rig import PREFIX, Rig, cpu_seconds, key, row, run
-from tests.cluster.client import prefix_end
 from tests.cluster.etcd_programs import REFERENCE
 from tests.cluster.harness import Cluster
+from tests.cluster.json_client import prefix_end
 
 PUT = "put --key-size=32 --key-space-size=100000"
 

@@ -16,8 +16,9 @@ from multiprocessing import get_context
 import uvloop
 
 from tests.bench.rig import PREFIX, Rig, cpu_seconds, key, row
-from tests.cluster.client import b64, prefix_end
-from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.harness import Cluster
+from tests.cluster.json_client import b64, prefix_end
+from tests.waiting import wait_until
 
 KEYS = 10_000
 SECONDS = 3.0

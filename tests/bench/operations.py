@@ -8,10 +8,11 @@ from contextlib import closing
 
 from tests.bench.json_api import under_load
 from tests.bench.rig import LIMIT_SECONDS, PREFIX, Rig, fill, key, megabytes, row, run
-from tests.cluster.client import Client, prefix_end
 from tests.cluster.etcd_programs import REFERENCE
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member
+from tests.cluster.json_client import Client, prefix_end
 from tests.cluster.storage_faults import all_vote
+from tests.waiting import wait_until
 
 
 def _until(condition: Callable[[], object]) -> None:

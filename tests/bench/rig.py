@@ -16,10 +16,10 @@ from resource import RUSAGE_CHILDREN, getrusage
 from threading import Event
 from typing import NamedTuple
 
-from tests.cluster.client import b64
 from tests.cluster.eskerctl import environment
 from tests.cluster.etcd_programs import REFERENCE
 from tests.cluster.harness import Cluster, Member
+from tests.cluster.json_client import b64
 
 FLAGS = {"quota-backend-bytes": str(8 << 30), "auto-compaction-retention": "0"}
 LIMIT_SECONDS = 600.0

@@ -13,7 +13,8 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Member
+from tests.waiting import wait_until
 
 SECONDS = 30.0
 _NETWORK = "Failed to load resource"

@@ -11,7 +11,7 @@ from pathlib import Path
 from PIL import Image
 
 from tests.browser.page import Page
-from tests.browser.test_eskerctl_ui import KUBERNETES, eskerctl_ui
+from tests.browser.ui_process import KUBERNETES, eskerctl_ui
 from tests.cluster.harness import ROOT
 from tests.etcd_snapshots import unpack
 

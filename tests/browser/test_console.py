@@ -9,10 +9,11 @@ import pytest
 
 from esker.objects.units import human_bytes
 from tests.browser.page import Page
-from tests.cluster.client import ApiError, b64
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import Cluster, wait_until
-from tests.cluster.test_eskerctl_top import NOISY, twenty_clients
+from tests.cluster.harness import Cluster
+from tests.cluster.json_client import ApiError, b64
+from tests.cluster.workloads import NOISY, twenty_clients
+from tests.waiting import wait_until
 
 HOSTILE = {
     b"evil/<script>window.pwned=1": b"<script>window.pwned=1</script>",

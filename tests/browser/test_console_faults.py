@@ -6,8 +6,9 @@ from pathlib import Path
 
 from tests.browser.page import Page
 from tests.cluster.conftest import NewCluster
-from tests.cluster.harness import Cluster, Member, wait_until
-from tests.cluster.operating import add, eventually, newcomer
+from tests.cluster.harness import Cluster, Member
+from tests.cluster.operating import add, change_member, newcomer
+from tests.waiting import wait_until
 
 VIEWS = {"space": "The largest histories", "data/app/?key=app/color": "crimson", "now": "app/color"}
 """The views other than Cluster, and a text that each shows once it has loaded `write_key`'s key."""
@@ -49,7 +50,7 @@ def test_an_unstarted_learner_and_a_dead_voter(
     page.open(leader)
     page.shows("2 of 3 voting members. One more failure will stop all writes.", ".verdict")
     check_views_work(page)
-    eventually(leader, "cluster/member/remove", learner)
+    change_member(leader, "cluster/member/remove", learner)
     page.shows(f"{learner:x} has left the cluster", ".events")
 
 
@@ -68,10 +69,10 @@ def test_a_member_joins_and_leaves(new_cluster: NewCluster, page: Page, tmp_path
 
     page.open(joining)
     page.shows("this member is a learner", "#banner")
-    eventually(first, "cluster/member/promote", number)
+    change_member(first, "cluster/member/promote", number)
     page.shows("Both members are healthy.", "h1")
     check_views_work(page)
-    eventually(first, "cluster/member/remove", number)
+    change_member(first, "cluster/member/remove", number)
     page.shows("Cannot refresh", "#banner")
     assert "healthy" not in page.text()
 

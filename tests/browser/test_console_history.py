@@ -7,10 +7,10 @@ from pathlib import Path
 from selenium.webdriver import ActionChains
 
 from tests.browser.page import Page
-from tests.browser.test_eskerctl_ui import eskerctl_ui
+from tests.browser.ui_process import eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.etcd_programs import running_etcd
-from tests.cluster.harness import wait_until
+from tests.waiting import wait_until
 
 REQUESTS, DISK = '.chart[data-id="Requests"]', '.chart[data-id="Disk, p99"]'
 SERVE_HISTORY = """

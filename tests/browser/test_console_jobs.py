@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.browser.page import Page
 from tests.cluster.conftest import NewCluster
-from tests.cluster.test_eskerctl_inventory import PROCESS, shop
+from tests.cluster.workloads import PROCESS, shop
 
 
 def test_queues_schedules_and_locks(new_cluster: NewCluster, page: Page) -> None:

@@ -6,11 +6,11 @@ import re
 from pathlib import Path
 
 from tests.browser.page import Page
-from tests.browser.test_eskerctl_ui import eskerctl_ui
+from tests.browser.ui_process import eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background
 from tests.cluster.etcd_programs import running_etcd
-from tests.cluster.test_times import sampled, wait_backed_up
+from tests.cluster.revision_times import sampled, wait_backed_up
 
 TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.browser.page import Page
-from tests.browser.test_eskerctl_ui import eskerctl_ui
+from tests.browser.ui_process import eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.etcd_programs import running_etcd
-from tests.cluster.test_eskerctl_undo import contents, fill_and_delete
+from tests.cluster.workloads import contents, fill_and_delete
 from tests.etcd_snapshots import unpack
 
 

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from selenium.webdriver import ActionChains
 
 from tests.browser.page import Page
-from tests.cluster.client import ApiError, b64
+from tests.browser.ui_process import ESKERCTL, KUBERNETES, eskerctl_ui
 from tests.cluster.conftest import NewCluster
 from tests.cluster.etcd_programs import running_etcd
-from tests.cluster.harness import wait_until
+from tests.cluster.json_client import ApiError, b64
 from tests.etcd_snapshots import unpack
+from tests.waiting import wait_until
 
-ESKERCTL = (sys.executable, "-m", "esker.ctl")
-KUBERNETES = "kubernetes-controllers-3.6"
 SECRET = b'{"apiVersion": "v1", "kind": "Secret", "data": {"a": "%b"}}'
 SECRETS = {
     b"manifest": SECRET,
@@ -33,24 +28,6 @@ SECRETS = {
     b"app/url": b"postgres://ann:%b@db/shop",
     b"app/pem": b"-----BEGIN PRIVATE KEY-----\n%b",
 }
-
-
-@contextmanager
-def eskerctl_ui(directory: Path, *flags: str) -> Iterator[str]:
-    """Yield the console's URL. The command must stop cleanly and leave no copy of the data."""
-    scratch = directory / "scratch"
-    scratch.mkdir()
-    environment = os.environ | {"TMPDIR": str(scratch)}
-    with subprocess.Popen(
-        [*ESKERCTL, "ui", *flags], stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment
-    ) as process:
-        assert process.stdout is not None
-        try:
-            yield process.stdout.readline().decode().split()[-1]
-        finally:
-            process.terminate()
-            assert process.communicate(timeout=30)[1] == b""
-    assert (process.returncode, list(scratch.iterdir())) == (0, [])
 
 
 def test_a_kubernetes_snapshot(page: Page, tmp_path: Path) -> None:

@@ -13,8 +13,9 @@ from typing import Any
 from tests.chaos.links import Links, Pair
 from tests.chaos.load import Addresses
 from tests.chaos.namespaces import Namespaces, NoNamespaces
-from tests.cluster.client import NO_RESPONSE, ApiError
-from tests.cluster.harness import ROOT, Cluster, Member, wait_until
+from tests.cluster.harness import ROOT, Cluster, Member
+from tests.cluster.json_client import NO_RESPONSE, ApiError
+from tests.waiting import wait_until
 
 CONFIG = ROOT / "cluster-configs" / "chaos.toml"
 SMALL_DISK_BYTES = 224 << 20

@@ -19,8 +19,8 @@ from tests.chaos.load import Addresses, Load
 from tests.chaos.report import Report
 from tests.chaos.run import settle
 from tests.chaos.verdict import EXIT_CODES, judge
-from tests.cluster.client import Client
-from tests.cluster.harness import wait_until
+from tests.cluster.json_client import Client
+from tests.waiting import wait_until
 
 log = logging.getLogger("chaos")
 

@@ -19,8 +19,9 @@ from tests.chaos.faulty_disk import (
     NoLibrary,
     last_words,
 )
-from tests.cluster.client import NO_RESPONSE, ApiError
-from tests.cluster.harness import ROOT, Member, Overdue, wait_until
+from tests.cluster.harness import ROOT, Member
+from tests.cluster.json_client import NO_RESPONSE, ApiError
+from tests.waiting import Overdue, wait_until
 
 DEAD_AT_FAILPOINT = 77
 DIE_SECONDS = 12.0
@@ -349,7 +350,7 @@ def die_at(name: str) -> Fault:
     def at_failpoint(arena: Arena) -> Iterator[str]:
         if name.startswith("wal.") and name.endswith("_cut"):
             raise FaultUnsupported(
-                "a segment takes megabytes to fill; see tests/cluster/test_failpoints.py"
+                "a segment takes megabytes to fill; see cluster/node/storage/test_failpoints.py"
             )
         victim = arena.random_member()
         times = arena.chance.randrange(1, 20) if area in ("apply", "backend", "wal") else 1

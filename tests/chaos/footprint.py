@@ -28,8 +28,9 @@ from tests.bench.kubernetes import small_requests
 from tests.bench.kubernetes_traffic import NODES, ApiServers, Snapshot
 from tests.bench.rig import LIMIT_SECONDS, Rig, megabytes, run
 from tests.cluster.certificates import Authority
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Member
 from tests.cluster.secure import context_of, secure_cluster
+from tests.waiting import wait_until
 
 MIB, GIB = 1 << 20, 1 << 30
 SMALL_DISK_BYTES = 16 * MIB

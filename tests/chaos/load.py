@@ -43,8 +43,8 @@ from tests.chaos.model import (
     put,
 )
 from tests.chaos.verdict import LOCK
-from tests.cluster.client import NO_RESPONSE, ApiError, Client, b64, key_value
 from tests.cluster.grpc_client import GrpcClient
+from tests.cluster.json_client import NO_RESPONSE, ApiError, Client, b64, key_value
 
 TIMEOUT_SECONDS = 2.5
 """Shorter than a member's own timeout, so that more outcomes are unknown to the client."""

@@ -29,8 +29,8 @@ from tests.chaos.model import Row
 from tests.chaos.namespaces import NoNamespaces
 from tests.chaos.report import Injected, Report
 from tests.chaos.verdict import LEASED, judge
-from tests.cluster.client import NO_RESPONSE, ApiError, Client
-from tests.cluster.harness import wait_until
+from tests.cluster.json_client import NO_RESPONSE, ApiError, Client
+from tests.waiting import wait_until
 
 log = logging.getLogger("chaos")
 

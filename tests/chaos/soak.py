@@ -32,7 +32,7 @@ from tests.chaos.load import Load
 from tests.chaos.run import settle
 from tests.chaos.verdict import Findings, judge
 from tests.cluster.backups import BackupProcess
-from tests.cluster.client import NO_RESPONSE, ApiError
+from tests.cluster.json_client import NO_RESPONSE, ApiError
 
 SAMPLE_SECONDS = 5.0
 CHURN_SECONDS = 7.0

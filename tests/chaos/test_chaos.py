@@ -13,8 +13,8 @@ from tests.chaos.arena import Arena
 from tests.chaos.report import recoveries
 from tests.chaos.run import Settings, run
 from tests.chaos.verdict import judge
-from tests.cluster.client import NO_RESPONSE, ApiError
-from tests.cluster.harness import wait_until
+from tests.cluster.json_client import NO_RESPONSE, ApiError
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 

@@ -22,7 +22,8 @@ from tests.chaos.faulty_disk import (
     NoLibrary,
     last_words,
 )
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(300)]
 

@@ -19,10 +19,11 @@ from tests.chaos.load import Addresses, Load
 from tests.chaos.run import complaints, settle
 from tests.chaos.verdict import judge
 from tests.cluster.eskerctl import environment, ok
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member
 from tests.cluster.logins import switch_on
-from tests.cluster.operating import add, eventually, newcomer
+from tests.cluster.operating import add, change_member, newcomer
 from tests.cluster.storage_faults import all_vote
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(600)]
 
@@ -138,7 +139,7 @@ def test_an_old_member_forwards_changes_to_a_new_leader(cluster: Cluster, tmp_pa
     switch_on(cluster)
     number = add(follower, newcomer(cluster, "n4", tmp_path), learner=True)
     assert len(leader.client.members()) == 4
-    eventually(follower, "cluster/member/remove", number)
+    change_member(follower, "cluster/member/remove", number)
     assert len(follower.client.members()) == 3
 
 

@@ -21,9 +21,10 @@ from esker.bbolt.reader import BboltFile
 from esker.mvcc.revision import is_tombstone
 from esker.node.codec.protobuf_reader import reader
 from esker.node.files.etcd_files.rows import EtcdKeyValue
-from tests.cluster.client import NO_RESPONSE, ApiError, Client, KeyValue, b64
 from tests.cluster.eskerctl import all_of, environment, ok
-from tests.cluster.harness import ROOT, Cluster, Member, free_port, wait_until
+from tests.cluster.harness import ROOT, Cluster, Member, free_port
+from tests.cluster.json_client import NO_RESPONSE, ApiError, Client, KeyValue, b64
+from tests.waiting import wait_until
 
 State = dict[bytes, KeyValue]
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests import baseline
-from tests.cluster.harness import PATIENT, Cluster, Member, wait_until
+from tests.cluster.harness import PATIENT, Cluster, Member
+from tests.waiting import wait_until
 
 NewCluster = Callable[..., Cluster]
 

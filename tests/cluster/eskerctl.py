@@ -14,7 +14,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple, Self
 
-from tests.cluster.harness import ROOT, Cluster, wait_until
+from tests.cluster.harness import ROOT, Cluster
+from tests.waiting import wait_until
 
 SECONDS = 60
 

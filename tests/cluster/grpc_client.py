@@ -1,4 +1,4 @@
-"""A gRPC client, built on grpcio, with the interface of `tests.cluster.client.Client`.
+"""A gRPC client, built on grpcio, with the interface of `tests.cluster.json_client.Client`.
 
 Requests and responses are dictionaries in the JSON API's form, so a test can use either client.
 """
@@ -14,7 +14,7 @@ import grpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from esker.protocol import messages
-from tests.cluster.client import ApiError, Client
+from tests.cluster.json_client import ApiError, Client
 from tests.protobuf_messages import google
 
 _METHODS = {

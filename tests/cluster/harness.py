@@ -13,8 +13,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Self
@@ -23,45 +22,17 @@ from esker import testing
 from esker.node.runtime.failpoint import EXIT_CODE
 from esker.process.launcher import STOP_SECONDS
 from esker.testing import free_port
-from tests.cluster.client import NO_RESPONSE, ApiError, Client
+from tests.cluster.json_client import Client
+from tests.waiting import Overdue, wait_until
 
-__all__ = [
-    "PATIENT",
-    "ROOT",
-    "STOP_SECONDS",
-    "Cluster",
-    "Member",
-    "Overdue",
-    "free_port",
-    "serving",
-    "wait_until",
-]
+__all__ = ["PATIENT", "ROOT", "STOP_SECONDS", "Cluster", "Member", "free_port", "serving"]
 
 START_SECONDS = 30.0
-POLL_SECONDS = 0.05
 PATIENT = {"election-timeout": "50000", "initial-election-tick-advance": "false"}
 """Flags for a member whose timeouts outlast any wait in a test: it campaigns after 50 s and times
 requests out after 105 s. Some other member has to win the first election.
 """
 ROOT = Path(__file__).resolve().parents[2]
-
-
-class Overdue(AssertionError):
-    """A wait timed out. The message names the condition."""
-
-
-def wait_until(what: str, condition: Callable[[], bool], seconds: float = START_SECONDS) -> None:
-    """Poll until `condition()` is true. An unreachable member counts as false."""
-    deadline = time.monotonic() + seconds
-    last: Exception | None = None
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return
-        except (*NO_RESPONSE, ApiError) as error:
-            last = error
-        time.sleep(POLL_SECONDS)
-    raise Overdue(f"not within {seconds:g} s: {what}" + (f" (last: {last!r})" if last else ""))
 
 
 @contextmanager

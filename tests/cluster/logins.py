@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.cluster.client import ApiError, Client, b64
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member
+from tests.cluster.json_client import ApiError, Client, b64
+from tests.waiting import wait_until
 
 PASSWORDS = {"root": "Rt9-Geheimnis", "alice": "Al7-Geheimnis", "bob": "Bo5-Geheimnis"}
 CHEAP = {"bcrypt_cost": 4}

@@ -13,8 +13,9 @@ from typing import Any
 
 from esker.process.launcher import COMMAND, initial_cluster
 from tests.cluster import eskerctl
-from tests.cluster.harness import Cluster, Member, free_port, wait_until
+from tests.cluster.harness import Cluster, Member, free_port
 from tests.cluster.storage_faults import WRITES, all_vote, read
+from tests.waiting import wait_until
 
 
 def says(member: Member, words: str) -> str:
@@ -128,8 +129,8 @@ def add(via: Member, added: Member, *, learner: bool = False) -> int:
     return int(via.client.call("cluster/member/add", body)["member"]["ID"])
 
 
-def eventually(via: Member, path: str, number: int) -> dict[str, object]:
-    """Retry a call until the cluster is healthy enough to serve it."""
+def change_member(via: Member, path: str, number: int) -> dict[str, object]:
+    """Retry a change of membership until the cluster is healthy enough to serve it."""
     responses: list[dict[str, object]] = []
 
     def responded() -> bool:

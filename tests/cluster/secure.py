@@ -12,8 +12,8 @@ import pytest
 
 from esker.process.launcher import initial_cluster
 from tests.cluster.certificates import Authority
-from tests.cluster.client import ApiError, Client
 from tests.cluster.harness import Cluster, Member
+from tests.cluster.json_client import ApiError, Client
 
 QUICK_SECONDS = 7.0
 """Shorter than a member's 10 s timeout for an incomplete request."""

@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.chaos import disks
-from tests.cluster.client import NO_RESPONSE, ApiError
-from tests.cluster.harness import Cluster, Member, Overdue, wait_until
+from tests.cluster.harness import Cluster, Member
+from tests.cluster.json_client import NO_RESPONSE, ApiError
+from tests.waiting import Overdue, wait_until
 
 BLOCK_BYTES = 4096
 WRITES = {b"account/%03d" % n: b"BALANCE=1%03d" % n + b"." * 300 for n in range(80)}

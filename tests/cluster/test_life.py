@@ -25,9 +25,10 @@ from tests.cluster import eskerctl
 from tests.cluster.backups import BackupProcess
 from tests.cluster.certificates import Authority
 from tests.cluster.etcd_programs import ANY_ETCD, REFERENCE, needs_etcd, started
-from tests.cluster.harness import Cluster, Member, wait_until
+from tests.cluster.harness import Cluster, Member
 from tests.cluster.operating import recover, says
 from tests.cluster.secure import context_of, secure_cluster
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(900), needs_etcd]
 

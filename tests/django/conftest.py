@@ -18,7 +18,8 @@ from typing import Any
 import pytest
 
 from tests.cluster.conftest import alone, new_cluster
-from tests.cluster.harness import free_port, wait_until
+from tests.cluster.harness import free_port
+from tests.waiting import wait_until
 
 __all__ = ["alone", "new_cluster"]
 

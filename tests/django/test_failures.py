@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 
-from tests.cluster.harness import Member, free_port, wait_until
+from tests.cluster.harness import Member, free_port
 from tests.django.conftest import Project
+from tests.waiting import wait_until
 
 
 def test_the_admin(new_project: Project, alone: Member) -> None:

@@ -13,9 +13,10 @@ import pytest
 import esker
 from esker.client import rpcs
 from esker.protocol.messages import LeaseTimeToLiveRequest
-from tests.cluster.harness import ROOT, Member, Overdue, free_port, wait_until
+from tests.cluster.harness import ROOT, Member, free_port
 from tests.django.conftest import Project
 from tests.docs.pages import steps
+from tests.waiting import Overdue, wait_until
 
 
 def test_other_commands_start_no_member_and_report_mistakes(project: Project) -> None:

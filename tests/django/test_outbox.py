@@ -12,8 +12,9 @@ import time
 import pytest
 
 import esker
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Member
 from tests.django.conftest import Project
+from tests.waiting import wait_until
 
 
 def echoes(project: Project) -> list[str]:

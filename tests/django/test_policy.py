@@ -6,8 +6,9 @@ from pathlib import Path
 
 import esker
 from esker.client import BlockingClient, read_schedule
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Member
 from tests.django.conftest import Project
+from tests.waiting import wait_until
 
 
 def wait_for_ticks(kv: BlockingClient, name: str, count: int) -> None:

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 import esker
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Member
 from tests.django.conftest import Project
+from tests.waiting import wait_until
 
 SITE_TESTS = Path(__file__).with_name("project") / "site_tests.py"
 

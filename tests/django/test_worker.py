@@ -1,12 +1,13 @@
-"""What the worker adds to the client's pool, which tests/cluster/recipes/test_workers.py covers."""
+"""What the worker adds to the client's pool, which `tests/cluster/client/recipes` covers."""
 
 from __future__ import annotations
 
 import signal
 
 import esker
-from tests.cluster.harness import Member, wait_until
+from tests.cluster.harness import Member
 from tests.django.conftest import Project
+from tests.waiting import wait_until
 
 
 def test_time_limits_and_removal(project: Project, alone: Member) -> None:

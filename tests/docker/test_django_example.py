@@ -12,7 +12,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.cluster.harness import ROOT, free_port, wait_until
+from tests.cluster.harness import ROOT, free_port
+from tests.waiting import wait_until
 
 NAME = f"esker-django-test-{os.getpid()}"
 Compose = Callable[..., str]

@@ -20,9 +20,10 @@ from esker.analyzer.analysis import PARALLEL_BYTES_MIN
 from tests.cluster.certificates import Authority
 from tests.cluster.eskerctl import ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, needs_etcd
-from tests.cluster.harness import ROOT, Cluster, wait_until
+from tests.cluster.harness import ROOT, Cluster
 from tests.docs.pages import steps
 from tests.etcd_snapshots import unpack
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("executable")]
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import wait_until
 from tests.docs.pages import ROOT, Step, pattern, steps
 from tests.docs.reader import Reader
+from tests.waiting import wait_until
 
 TUTORIAL = ROOT / "docs/tutorial.md"
 TEXT = (ROOT / "README.md").read_text() + TUTORIAL.read_text()

@@ -9,7 +9,7 @@ import atheris
 with atheris.instrument_imports(include=["esker.node.codec.protobuf_reader"]):
     import esker.node.codec.protobuf_reader  # noqa: F401
 
-from tests.property.test_protobuf import check_read_as_by_the_library
+from tests.property.protobuf_twins import check_read_as_by_the_library
 from tests.protobuf_messages import REQUESTS
 
 

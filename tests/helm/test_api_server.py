@@ -12,7 +12,7 @@ import yaml
 
 from esker.node.identity.spec import parse_spec
 from tests.cluster.harness import ROOT, Cluster
-from tests.cluster.kubernetes import ApiServer
+from tests.cluster.programs.kubernetes import ApiServer
 from tests.helm.chart import CHART, needs_helm, output, render
 
 PROGRAM = os.environ.get("KUBE_APISERVER", "")

@@ -17,9 +17,10 @@ from typing import Any
 import pytest
 
 from tests.cluster.certificates import Authority
-from tests.cluster.client import Client
-from tests.cluster.harness import ROOT, wait_until
+from tests.cluster.harness import ROOT
+from tests.cluster.json_client import Client
 from tests.helm.chart import needs_helm, output, render
+from tests.waiting import wait_until
 
 pytestmark = [
     pytest.mark.docker,

@@ -19,10 +19,11 @@ from typing import Any, Self
 
 import yaml
 
-from tests.cluster.harness import ROOT, wait_until
+from tests.cluster.harness import ROOT
 from tests.docs.pages import Step, steps
 from tests.helm.chart import output
 from tests.kubeadm import images
+from tests.waiting import wait_until
 
 SERVICES, PODS = "10.96.0.0/16", "10.244.0.0/16"
 ENDPOINT = "10.88.0.1:6443"

@@ -24,8 +24,8 @@ import yaml
 
 import esker
 import esker.client
-from tests.cluster.harness import wait_until
 from tests.kubeadm.cluster import WAIT_SECONDS, Kubeadm
+from tests.waiting import wait_until
 
 REPORT = ["| scenario | writes | failed | longest pause | lists | done in |", "| --- " * 6 + "|"]
 """A table with a row for each load. "lists" counts how often the watcher had to list again."""

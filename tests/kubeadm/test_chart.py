@@ -16,10 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.s3 import client_environment, serving_minio
+from tests.age_keys import new_key
+from tests.cluster.backup.s3 import client_environment, serving_minio
 from tests.kubeadm.cluster import BRIDGE, Kubeadm, documented, esker_as_etcd
 from tests.kubeadm.load import Keys
-from tests.unit.test_encryption import new_key
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.xdist_group("kubeadm")]
 

@@ -21,8 +21,9 @@ import pytest
 import esker
 from esker.client import rpcs
 from esker.process.embedded import EmbeddedMember
-from tests.cluster.harness import ROOT, free_port, wait_until
+from tests.cluster.harness import ROOT, free_port
 from tests.package.programs import is_running, status_of
+from tests.waiting import wait_until
 
 Program = subprocess.Popen[str]
 

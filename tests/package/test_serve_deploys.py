@@ -18,8 +18,9 @@ import pytest
 import esker
 from esker.client import Rejected, op
 from tests.baseline.release import check_out
-from tests.cluster.harness import free_port, wait_until
+from tests.cluster.harness import free_port
 from tests.package.programs import Program, Refused, flags_of, is_running
+from tests.waiting import wait_until
 
 NewProgram = Callable[..., Program]
 

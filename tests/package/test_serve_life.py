@@ -17,8 +17,9 @@ import pytest
 
 import esker
 from esker.client import LockBusy, messages, rpcs
-from tests.cluster.harness import ROOT, free_port, wait_until
+from tests.cluster.harness import ROOT, free_port
 from tests.docs.pages import steps
+from tests.waiting import wait_until
 
 SECRET, NEWER = "s" * 32, "n" * 32
 

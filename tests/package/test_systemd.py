@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from esker.node.config.load import load
-from tests.cluster.harness import wait_until
+from tests.age_keys import new_key
 from tests.docs.pages import Step, pattern, steps
 from tests.tidy.source import ROOT
-from tests.unit.test_encryption import new_key
+from tests.waiting import wait_until
 
 FOLDER = ROOT / "cluster-configs/systemd"
 INSTALL, START, *USE, REMOVE = steps(

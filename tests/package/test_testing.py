@@ -29,7 +29,7 @@ from esker.client import messages as m
 from esker.snapshots.errors import SnapshotError
 from esker.testing import Cluster, Member, StartFailed, free_port
 from esker.testing.ports import PORTS
-from tests.cluster.harness import wait_until
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

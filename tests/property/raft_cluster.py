@@ -376,3 +376,35 @@ class World:
         for position, one in enumerate(members):
             for other in members[position + 1 :]:
                 check_log_matching(one.storage, other.storage)
+
+
+ROUNDS_MAX = 60
+"""Election timeouts are below 10 ticks, so this allows several elections, and a snapshot for
+each member that needs one.
+"""
+
+
+def converge(world: World) -> None:
+    """Wait for a leader, and until all members of the configuration apply its proposals."""
+    world.heal()
+    for _ in range(ROUNDS_MAX):
+        world.round()
+        leader = world.leader()
+        if leader is None:
+            continue
+        status = status_of(leader.core)
+        members = (*status.conf_state.voters, *status.conf_state.learners)
+        applied = [world.members[member].applied for member in members]
+        if min(applied) == status.last_index and not status.lead_transferee:
+            break
+    leader = world.leader()
+    assert leader is not None, "no leader after the faults are over"
+    leader.core.propose([b"at last"])
+    for _ in range(ROUNDS_MAX):
+        world.round()
+    status = status_of(leader.core)
+    assert world.judge.committed[status.commit].index == status.last_index
+    assert b"at last" in [entry.data for entry in world.judge.committed.values()]
+    for member in (*status.conf_state.voters, *status.conf_state.learners):
+        assert world.members[member].applied == status.commit, f"{member} is lagging"
+    world.check_logs()

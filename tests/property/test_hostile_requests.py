@@ -27,8 +27,8 @@ from esker.protocol import messages as m
 from esker.protocol.fields import Field, FieldKind
 from esker.protocol.status import HTTP_STATUS
 from tests.examples import examples
-from tests.property.test_json_codec import objects, texts
-from tests.unit.node.auth_fixture import HASH
+from tests.property.json_bodies import objects, texts
+from tests.property.users import USERS
 from tests.unit.node.lone_member import LoneMember
 
 EXAMPLES = settings.default.max_examples // 4  # type: ignore[union-attr]
@@ -338,15 +338,6 @@ STRINGS = st.sampled_from(
 INTEGERS = st.sampled_from([0, 1, 2, 7, -1, 60, 2**31, 2**63 - 1, -(2**63), "1", "7", "-1"])
 JUNK = st.sampled_from(
     [None, True, 1.5, 2**64, -(2**70), "x", "*", [], {}, [None], [[]], {"key": {}}, "9" * 400]
-)
-USERS = (
-    log.UserAddRequest("root", HASH),
-    m.AuthUserGrantRoleRequest("root", "root"),
-    log.UserAddRequest("ann", HASH),
-    m.AuthRoleAddRequest("own"),
-    m.AuthUserGrantRoleRequest("ann", "own"),
-    m.AuthRoleGrantPermissionRequest("own", m.Permission(m.PermissionType.READWRITE, b"a", b"b")),
-    m.AuthEnableRequest(),
 )
 
 

@@ -47,13 +47,13 @@ from esker.protocol.rpcs import Kind
 from esker.protocol.status import HTTP_STATUS
 from tests.examples import examples
 from tests.grpc_client import End, GrpcClient, Message
-from tests.property.test_hostile_requests import USERS
-from tests.property.test_protobuf import any_message
+from tests.property.protobuf_twins import any_message
+from tests.property.users import USERS
 from tests.protobuf_messages import google
 from tests.simulation.sim_loop import SimLoop
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
-from tests.unit.waiting import until
+from tests.waiting import until
 
 WAITING_SECONDS = 0.3
 """The simulated time after which a lock or election call counts as blocked."""

@@ -12,7 +12,7 @@ from esker.node.api.log_messages import LeaseCheckpointRequest, LeaseExpireReque
 from esker.node.lease.renewal import Renewed
 from esker.protocol import errors
 from tests.unit.node.lease_fixture import FakeServer
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 TTL, LONG_TTL = 2, 15
 IDS = (7, 8)

@@ -35,8 +35,7 @@ from esker.raft.core.kinds import EntryType, Role
 from esker.raft.core.types import Entry, Snapshot
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
-from tests.property.raft_cluster import FIRST, Member, World
-from tests.property.test_raft_cluster import converge
+from tests.property.raft_cluster import FIRST, Member, World, converge
 from tests.raft_status import status_of
 
 MEMBERS_MAX = 9

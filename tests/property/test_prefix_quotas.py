@@ -30,7 +30,7 @@ from esker.protocol.quota_messages import PrefixQuotaRequest
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model
-from tests.property.test_txn import outcome, txns_of
+from tests.property.request_logs import outcome, txns_of
 from tests.unit.node.apply_fixture import Machine
 
 LEASE = 7

@@ -6,13 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.examples import examples
-from tests.property.raft_cluster import World
-from tests.raft_status import status_of
-
-ROUNDS_MAX = 60
-"""Election timeouts are below 10 ticks, so this allows several elections, and a snapshot for
-each member that needs one.
-"""
+from tests.property.raft_cluster import World, converge
 
 
 def run(seed: int, steps: int) -> World:
@@ -23,32 +17,6 @@ def run(seed: int, steps: int) -> World:
             world.check_logs()
     world.check_logs()
     return world
-
-
-def converge(world: World) -> None:
-    """Wait for a leader, and until all members of the configuration apply its proposals."""
-    world.heal()
-    for _ in range(ROUNDS_MAX):
-        world.round()
-        leader = world.leader()
-        if leader is None:
-            continue
-        status = status_of(leader.core)
-        members = (*status.conf_state.voters, *status.conf_state.learners)
-        applied = [world.members[member].applied for member in members]
-        if min(applied) == status.last_index and not status.lead_transferee:
-            break
-    leader = world.leader()
-    assert leader is not None, "no leader after the faults are over"
-    leader.core.propose([b"at last"])
-    for _ in range(ROUNDS_MAX):
-        world.round()
-    status = status_of(leader.core)
-    assert world.judge.committed[status.commit].index == status.last_index
-    assert b"at last" in [entry.data for entry in world.judge.committed.values()]
-    for member in (*status.conf_state.voters, *status.conf_state.learners):
-        assert world.members[member].applied == status.commit, f"{member} is lagging"
-    world.check_logs()
 
 
 STEPS = 2000 if settings().derandomize else 6000

@@ -22,7 +22,7 @@ from esker.node.apply.requests import (
 )
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
-from tests.property.test_txn import entries_of, finish, logs, outcome, state_of
+from tests.property.request_logs import entries_of, finish, logs, outcome, state_of
 from tests.unit.mvcc.stores import events_between
 from tests.unit.node.apply_fixture import Crash, Machine
 

@@ -12,19 +12,17 @@ from msgspec.structs import replace
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.steps import finish as finish_steps
 from esker.node.apply.alarm import puts_something
-from esker.node.apply.requests import Request, encode
+from esker.node.apply.requests import Request
 from esker.node.apply.txn import range_steps, read_key
 from esker.node.replication.admission import PUT_OVERHEAD_BYTES, added_bytes
 from esker.node.replication.validate_txn import check_txn
 from esker.protocol import errors
 from esker.protocol.messages import (
-    AlarmRequest,
     CompactionRequest,
     Compare,
     CompareTarget,
     DeleteRangeRequest,
     LeaseGrantRequest,
-    LeaseRevokeRequest,
     PutRequest,
     RangeRequest,
     RequestOp,
@@ -33,80 +31,19 @@ from esker.protocol.messages import (
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model
+from tests.property.request_logs import (
+    deletes,
+    entries_of,
+    finish,
+    logs,
+    outcome,
+    puts,
+    state_of,
+    txns,
+)
 from tests.unit.node.apply_fixture import Crash, Machine
 
 # -- requests with three keys and two leases; lease 9 is never granted
-
-KEYS = st.sampled_from([b"a", b"b", b"c"])
-ENDS = st.sampled_from([b"", b"", b"\0", b"c", b"b"])
-VALUES = st.sampled_from([b"", b"1", b"2"])
-LEASES = st.sampled_from([0, 0, 0, 7, 8, 9])
-SMALL = st.integers(0, 3)
-
-puts = st.one_of(
-    st.builds(PutRequest, KEYS, VALUES, LEASES, st.booleans()),
-    st.builds(PutRequest, KEYS, lease=LEASES, prev_kv=st.booleans(), ignore_value=st.just(True)),
-    st.builds(PutRequest, KEYS, VALUES, prev_kv=st.booleans(), ignore_lease=st.just(True)),
-)
-ranges = st.builds(
-    RangeRequest,
-    KEYS,
-    ENDS,
-    limit=st.integers(-1, 2),
-    revision=st.sampled_from([-1, 0, 0, 0, 1, 2, 3, 9]),
-    keys_only=st.booleans(),
-    count_only=st.booleans(),
-)
-deletes = st.builds(DeleteRangeRequest, KEYS, ENDS, st.booleans())
-compares = st.builds(
-    Compare, SMALL, st.integers(0, 4), KEYS, SMALL, SMALL, SMALL, VALUES, LEASES, ENDS
-)
-
-
-def txns_of(ops: st.SearchStrategy[RequestOp]) -> st.SearchStrategy[TxnRequest]:
-    return st.builds(
-        TxnRequest,
-        st.lists(compares, max_size=2),
-        st.lists(ops, max_size=3),
-        st.lists(ops, max_size=2),
-    )
-
-
-ops = st.recursive(
-    st.one_of(
-        st.builds(RequestOp, request_put=puts),
-        st.builds(RequestOp, request_range=ranges),
-        st.builds(RequestOp, request_delete_range=deletes),
-    ),
-    lambda inner: st.builds(RequestOp, request_txn=txns_of(inner)),
-    max_leaves=6,
-)
-conditional_puts = st.builds(
-    lambda compare, put, failure: TxnRequest([compare], [RequestOp(request_put=put)], failure),
-    compares,
-    puts,
-    st.lists(ops, max_size=1),
-)
-"""The most common form of txn, for which the apply module has a fast path."""
-txns = st.one_of(txns_of(ops), txns_of(ops), conditional_puts)
-logs = st.lists(
-    st.one_of(
-        txns,
-        txns,
-        puts,
-        deletes,
-        st.builds(CompactionRequest, st.integers(-1, 6)),
-        st.builds(LeaseGrantRequest, st.just(10), st.sampled_from([7, 8])),
-        st.builds(LeaseRevokeRequest, st.sampled_from([7, 8])),
-        st.builds(AlarmRequest, st.sampled_from([1, 2, 2]), st.just(1), st.integers(1, 2)),
-    ),
-    max_size=8,
-)
-
-
-def outcome(result: object) -> object:
-    """A response, or the class name of an error, which is how the model reports errors."""
-    return type(result).__name__ if isinstance(result, Exception) else result
 
 
 @settings(max_examples=examples(80), deadline=None)
@@ -232,30 +169,6 @@ def test_a_put_and_a_delete_conflict_if_their_ranges_overlap(
 
 
 # -- identical logs on different members
-
-
-def entries_of(log: list[Request]) -> list[bytes]:
-    grants: list[Request] = [LeaseGrantRequest(10, 7)]
-    return [encode(index, request) for index, request in enumerate(grants + log, 1)]
-
-
-def finish(machine: Machine) -> None:
-    """Run every compaction to completion."""
-    while machine.jobs:
-        machine.step_compaction(2)
-
-
-def state_of(machine: Machine) -> tuple[object, ...]:
-    """The state in which members could differ, in memory and in rows."""
-    machine.check()
-    return (
-        machine.store.current_rev,
-        machine.store.compact_rev,
-        machine.store.range(b"\0", b"\0").kvs,
-        machine.hash_kv(),
-        machine.leases(),
-        machine.alarms.get(),
-    )
 
 
 @settings(max_examples=examples(40), deadline=None)

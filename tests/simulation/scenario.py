@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 from esker.node.member.parts import Parts
+from esker.protocol.messages import PutRequest
 from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_loop import SimLoop
@@ -88,3 +89,15 @@ async def leading(cluster: SimCluster, member: SimMember) -> None:
     assert leader is not None
     leader.call(leader.parts.driver.transfer_leader, member.number)
     await until(lambda: member.parts.consensus.is_leader)
+
+
+async def put(cluster: SimCluster, value: bytes, count: int) -> None:
+    for _ in range(count):
+        await changed(cluster, lambda parts: parts.consensus.ask(PutRequest(b"k", value)))
+
+
+async def kill(*members: SimMember) -> None:
+    await asyncio.sleep(2)  # Long enough for the commit index to reach the disk.
+    for each in members:
+        each.crash(power=False)
+    await until(lambda: all(each.down for each in members))

@@ -17,10 +17,17 @@ from typing import NamedTuple
 import pytest
 
 from esker.mvcc.backend import KEY
-from esker.protocol.messages import PutRequest
 from tests.simulation.planted import planted
 from tests.simulation.planted_bugs import Bug, Change
-from tests.simulation.scenario import changed, founded, is_sealed, leading, simulate, until
+from tests.simulation.scenario import (
+    founded,
+    is_sealed,
+    kill,
+    leading,
+    put,
+    simulate,
+    until,
+)
 from tests.simulation.sim_cluster import SimCluster, SimMember
 
 COMPACTING = ("--snapshot-count=5", "--snapshot-catchup-entries=2")
@@ -63,21 +70,9 @@ STORIES = {
 }
 
 
-async def put(cluster: SimCluster, value: bytes, count: int) -> None:
-    for _ in range(count):
-        await changed(cluster, lambda parts: parts.consensus.ask(PutRequest(b"k", value)))
-
-
 async def elect(cluster: SimCluster, count: int) -> None:
     for _ in range(count):
         await leading(cluster, next(m for m in cluster.living() if m is not cluster.leader))
-
-
-async def kill(*members: SimMember) -> None:
-    await asyncio.sleep(2)  # Long enough for the commit index to reach the disk.
-    for each in members:
-        each.crash(power=False)
-    await until(lambda: all(each.down for each in members))
 
 
 async def lose_writes(cluster: SimCluster, story: Story) -> tuple[SimMember, ...]:

@@ -13,6 +13,7 @@ from functools import cache
 import pytest
 
 from tests.simulation import simulator
+from tests.simulation.seed_tiers import in_two_tiers
 from tests.simulation.sim_loop import SimLoop
 from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, REPAIR_SEEDS
 
@@ -72,11 +73,6 @@ def test_the_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
         )
         digests.add(done.stdout.split("digest ")[1].split(",")[0])
     assert len(digests) == 1, digests
-
-
-def in_two_tiers(seeds: range) -> list[object]:
-    """Every third seed is in the gate, which takes in each kind of run."""
-    return [pytest.param(seed, marks=[pytest.mark.system] if seed % 3 else []) for seed in seeds]
 
 
 def check_seed(seed: int) -> None:

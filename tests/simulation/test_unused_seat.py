@@ -24,11 +24,19 @@ from esker.raft.core.message import Message
 from tests.simulation.history import History
 from tests.simulation.keeper import Keeper
 from tests.simulation.sabotage import Saboteur
-from tests.simulation.scenario import SETTINGS, SilentObserver, changed, founded, simulate, until
+from tests.simulation.scenario import (
+    SETTINGS,
+    SilentObserver,
+    changed,
+    founded,
+    kill,
+    put,
+    simulate,
+    until,
+)
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
 from tests.simulation.sim_network import peer_url
 from tests.simulation.swarm import draw
-from tests.simulation.test_divergence import kill, put
 
 Setup = Callable[[SimCluster], Awaitable[SimMember]]
 """Starts a cluster of three voters, and returns X, which is not running yet."""

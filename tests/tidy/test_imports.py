@@ -103,6 +103,14 @@ def test_no_vague_names() -> None:
     assert vague == []
 
 
+def test_nothing_imports_a_test_module() -> None:
+    """What several tests share belongs in a support module, where its next user can find it."""
+    importing = re.compile(
+        r"^ *(?:from|import) tests\b(?:[^(\n]*|.*\([^)]*)\btest_\w+", re.MULTILINE
+    )
+    assert [module.path for module in modules("tests") if importing.search(module.text)] == []
+
+
 def test_a_module_that_is_started_by_name_is_also_imported() -> None:
     """Otherwise import-linter would miss that dependency."""
     for module in modules(*PACKAGES):

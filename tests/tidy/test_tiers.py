@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests import explore
-from tests.cluster.harness import Cluster, wait_until
+from tests.cluster.harness import Cluster
 from tests.tidy.source import ROOT
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.system
 

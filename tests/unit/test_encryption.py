@@ -9,24 +9,13 @@ import tempfile
 from io import BytesIO
 from pathlib import Path
 
-import pyrage
 import pytest
 
 from esker.encryption import EncryptionError, Keys, is_encrypted, read_keys
 from esker.undo import saved
 from esker.undo.errors import UndoError
 from esker.undo.plan import Change
-
-
-def new_key() -> str:
-    """What age-keygen writes."""
-    identity = pyrage.x25519.Identity.generate()
-    return f"# created: 2027-01-09T12:00:00Z\n# public key: {identity.to_public()}\n{identity}\n"
-
-
-def public_key(key: str) -> str:
-    """What `age-keygen -y` prints."""
-    return key.splitlines()[1].removeprefix("# public key: ") + "\n"
+from tests.age_keys import new_key, public_key
 
 
 def key_file(path: Path, *keys: str) -> Keys:

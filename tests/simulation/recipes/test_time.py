@@ -28,7 +28,7 @@ from esker.client.runtime import seams
 from tests.simulation.recipes import run
 from tests.simulation.recipes.evidence import Evidence
 from tests.simulation.recipes.replica import OPTIONS, TTL
-from tests.simulation.test_simulation import in_two_tiers
+from tests.simulation.seed_tiers import in_two_tiers
 
 BERLIN = ZoneInfo("Europe/Berlin")
 FIRST_DAYS = datetime(2027, 3, 22, tzinfo=UTC), datetime(2027, 10, 25, tzinfo=UTC)

@@ -111,3 +111,6 @@ class StubServer(grpc.GenericRpcHandler):
 def _encode(response: Any) -> bytes:
     header = protobuf_class(m.RevisionResponse)(header={"revision": response.revision})
     return header.SerializeToString() + writer(type(response))(response)
+
+
+NO_LEADER = Abort(14, "etcdserver: no leader")

@@ -12,7 +12,7 @@ import uvloop
 from esker.client import Client, LeaseLost, Unavailable, connect, op
 from esker.client import messages as m
 from tests.unit.client.stub_server import HANG, Abort, StubServer
-from tests.unit.waiting import until
+from tests.waiting import until
 
 
 async def test_a_cancellation_does_not_cancel_the_revocation(

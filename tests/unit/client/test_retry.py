@@ -21,11 +21,10 @@ from esker.client.transport.statuses import error_of
 from esker.protocol import errors as member_errors
 from esker.protocol.http2.client import STREAM_WINDOW
 from esker.protocol.status import STATUSES
-from tests.unit.client.stub_server import HANG, TOKENS, Abort, StubServer
-from tests.unit.waiting import until
+from tests.unit.client.stub_server import HANG, NO_LEADER, TOKENS, Abort, StubServer
+from tests.waiting import until
 
 CLOSED_PORT = "127.0.0.1:1"
-NO_LEADER = Abort(14, "etcdserver: no leader")
 HARMLESS = [NO_LEADER, Abort(2, "etcdserver: too many requests"), Abort(2, "raft proposal dropped")]
 AMBIGUOUS = [
     Abort(14, "etcdserver: request timed out"),

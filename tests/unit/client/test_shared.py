@@ -7,7 +7,7 @@ import asyncio
 from esker.client import Client, PermissionDenied, rpcs
 from esker.protocol.messages import LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchResponse
 from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
-from tests.unit.waiting import until
+from tests.waiting import until
 
 DENIED = Abort(7, "etcdserver: permission denied")
 

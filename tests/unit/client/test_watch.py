@@ -22,9 +22,8 @@ from esker.client import (
 )
 from esker.protocol.codec.descriptors import protobuf_class
 from esker.protocol.messages import EmptyMessage, StatusResponse, WatchRequest, WatchResponse
-from tests.unit.client.stub_server import HANG, READ, Abort, StubServer
-from tests.unit.client.test_retry import NO_LEADER
-from tests.unit.waiting import until
+from tests.unit.client.stub_server import HANG, NO_LEADER, READ, Abort, StubServer
+from tests.waiting import until
 
 BROKEN = Abort(14, "etcdserver: server stopped")
 

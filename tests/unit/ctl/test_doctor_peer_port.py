@@ -1,4 +1,4 @@
-"""How urgent an open peer port is. `tests/cluster/test_tls.py` probes real ones."""
+"""How urgent an open peer port is. `tests/cluster/node/net/test_tls.py` probes real ones."""
 
 from __future__ import annotations
 

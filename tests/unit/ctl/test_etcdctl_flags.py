@@ -6,7 +6,7 @@ import click
 
 from esker.ctl.cli import cli
 from esker.ctl.options import global_options
-from tests.cluster.etcdctl import documented_flags
+from tests.cluster.programs.etcdctl import documented_flags
 
 
 def command_named(name: str) -> click.Command:

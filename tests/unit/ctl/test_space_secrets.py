@@ -21,7 +21,7 @@ from esker.objects.cbor import CBOR_MAGIC
 from esker.objects.describe import describe
 from tests.examples import examples
 from tests.unit.analyzer.story import Story
-from tests.unit.objects.test_objects import field, protobuf
+from tests.unit.objects.kubernetes_values import field, protobuf
 
 KEY = "/registry/things/shop/web"
 Shape = Callable[[Any], Any]

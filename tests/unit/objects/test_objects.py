@@ -22,7 +22,7 @@ from esker.objects.values import decode
 from esker.objects.writers import writer_of
 from tests.etcd_snapshots import unpack
 from tests.examples import examples
-from tests.unit.analyzer.story import varint
+from tests.unit.objects.kubernetes_values import field, protobuf
 
 WEB = b"/registry/deployments/shop/web"
 Stored = dict[bytes, list[bytes]]
@@ -37,16 +37,6 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Stored:
             for change in changes:
                 values[change[1]] += filter(None, [change[2]])
     return values
-
-
-def field(number: int, content: bytes | int) -> bytes:
-    if isinstance(content, int):
-        return varint(number << 3) + varint(content)
-    return varint(number << 3 | 2) + varint(len(content)) + content
-
-
-def protobuf(api_version: bytes, kind: bytes, body: bytes) -> bytes:
-    return b"k8s\0" + field(1, field(1, api_version) + field(2, kind)) + field(2, body)
 
 
 def as_json(data: Any) -> bytes:

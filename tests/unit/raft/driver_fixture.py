@@ -18,7 +18,7 @@ from esker.raft.wal.replay import WalState
 from esker.raft.wal.snapshotter import Snapshotter
 from tests.faulty_disk import FaultyDisk
 from tests.raft_status import Status, status_of
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 NEVER = 3600.0
 """Seconds per tick."""

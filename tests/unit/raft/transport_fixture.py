@@ -23,7 +23,7 @@ from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import CallFailed, MessageReceiver
-from tests.unit.waiting import eventually
+from tests.waiting import eventually
 
 CLUSTER = 0xC
 CHALLENGE = bytes(range(16))

@@ -25,10 +25,9 @@ from esker.node.activity.audit_file import AuditFile
 from esker.node.api.audit_keys import as_text
 from esker.protocol import messages as m
 from esker.protocol.rpcs import RPCS
-from tests.cluster.client import b64
-from tests.cluster.harness import wait_until
+from tests.cluster.json_client import b64
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.waiting import eventually
+from tests.waiting import eventually, wait_until
 
 SECRET = "hunter2"
 VALUE = b64(SECRET.encode())

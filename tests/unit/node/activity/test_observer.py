@@ -16,9 +16,9 @@ from esker.node.runtime.callbacks import wait_until_true
 from esker.node.runtime.memory import Account
 from esker.node.traffic.counting import Traffic
 from esker.protocol import messages as m
-from tests.cluster.client import b64
+from tests.cluster.json_client import b64
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.waiting import eventually
+from tests.waiting import eventually
 
 Lines = Callable[[str], list[dict[str, Any]]]
 SECRET = "hunter2"

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from esker.mvcc.lmdb.backend import LmdbBackend
-from esker.node.apply.schema import TABLES
 from esker.node.config.load import load
 from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import (
@@ -29,6 +25,7 @@ from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.snapshotter import SnapshotFile
 from esker.raft.wal.wal import Wal
 from tests.unit.mvcc.backends import quick_folder
+from tests.unit.node.files.opening import close, open_backend
 
 
 class WatchedDisk(OsDisk):
@@ -42,18 +39,8 @@ class WatchedDisk(OsDisk):
         self.synced.add(path)
 
 
-def open_backend(path: str) -> LmdbBackend:
-    post = asyncio.get_running_loop().call_soon_threadsafe
-    return LmdbBackend(path, tables=TABLES, map_size=1 << 24, post=post, clock=time.monotonic)
-
-
 def opener(disk: OsDisk) -> Opener:
     return Opener(disk, open_backend, Wal, check_snapshot_file)
-
-
-def close(opened: Opened) -> None:
-    opened.wal.close()
-    opened.backend.close()
 
 
 async def test_every_created_directory_is_durable(tmp_path: Path) -> None:

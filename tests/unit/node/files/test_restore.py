@@ -30,7 +30,7 @@ from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 from tests.etcd_snapshots import unpack
 from tests.unit.mvcc import stores
-from tests.unit.node.files.test_bootstrap import close, open_backend
+from tests.unit.node.files.opening import close, open_backend
 
 CLUSTER = {
     "name": "default",

@@ -13,7 +13,7 @@ from esker.node.runtime.callbacks import Cancel
 from esker.protocol.messages import RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse
 from tests.unit.mvcc.stores import put
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 KEYS = 2000
 EVERYTHING = RangeRequest(b"\0", b"\0", serializable=True)

@@ -18,7 +18,7 @@ from esker.node.runtime.scheduler import ITERATION_SECONDS, Scheduler
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import put
 from tests.unit.node.watch_fixture import WatchBench, replica_of
-from tests.unit.waiting import turns, until
+from tests.waiting import turns, until
 
 
 class Counter:

@@ -21,7 +21,7 @@ from esker.protocol import errors
 from esker.protocol.messages import LeaseGrantRequest, LeaseRevokeRequest
 from esker.raft.net.transport import CallFailed, PeerUnavailable
 from tests.unit.node.lease_fixture import OTHER, OWN, FakeServer
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 
 @pytest.fixture

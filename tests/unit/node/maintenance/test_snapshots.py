@@ -22,7 +22,7 @@ from esker.node.runtime.callbacks import wait_for_callback
 from esker.protocol.errors import CopyFailed, TooManyRequests
 from tests.unit.mvcc.backends import on_loop
 from tests.unit.mvcc.stores import put
-from tests.unit.waiting import eventually, until
+from tests.waiting import eventually, until
 
 VALUE = b"a value that is easy to find"
 

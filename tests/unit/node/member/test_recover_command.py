@@ -1,4 +1,4 @@
-"""How `esker recover` downloads a snapshot. cluster/test_identity.py runs the whole command."""
+"""How `esker recover` downloads a snapshot. cluster/node/identity/test_identity.py runs it all."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ from tests.unit.raft.transport_fixture import (
     open_raw,
     snapshot_message,
 )
-from tests.unit.waiting import eventually
+from tests.waiting import eventually
 
 LOOPS = [asyncio.new_event_loop, uvloop.new_event_loop]
 

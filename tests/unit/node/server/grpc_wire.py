@@ -23,7 +23,7 @@ from tests.grpc_client import split_frames
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.server.connection_fixture import FakeTransport
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 ACK = END_STREAM = 1
 END_HEADERS = 4

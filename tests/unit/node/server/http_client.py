@@ -87,3 +87,11 @@ async def started(**settings: Any) -> Client:
     member.parts.leases.clock.term_applied(TERM)  # Raft begins a term with an empty entry.
     await member.start()
     return Client(member)
+
+
+PATH = "/v3/echo"
+
+UPGRADE = (
+    f"GET {PATH} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+).encode()

@@ -19,9 +19,8 @@ from esker.protocol.status import CANCELED, OK
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import b64, get, post, put
 from tests.unit.node.server.grpc_wire import PUT, PUT_PATH, Wire, call
-from tests.unit.node.server.http_client import Client, Response, read_response, started
-from tests.unit.node.server.test_streams import UPGRADE
-from tests.unit.waiting import soon, until
+from tests.unit.node.server.http_client import UPGRADE, Client, Response, read_response, started
+from tests.waiting import soon, until
 
 CHUNKED = b"POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 LARGE_RANGE = post("/v3/kv/range", {"key": b64(b"k"), "range_end": b64(b"l")})

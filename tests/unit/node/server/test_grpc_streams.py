@@ -20,7 +20,7 @@ from tests.unit.node.server.grpc_wire import (
     settings,
     watch,
 )
-from tests.unit.waiting import until
+from tests.waiting import until
 
 KEEP_ALIVE_PATH = "etcdserverpb.Lease/LeaseKeepAlive"
 SNAPSHOT_PATH = "etcdserverpb.Maintenance/Snapshot"

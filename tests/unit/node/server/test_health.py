@@ -11,7 +11,7 @@ from esker.node.server.health import Health
 from esker.protocol.errors import LeaderChanged, RequestTimedOut
 from esker.protocol.messages import AlarmAction, AlarmRequest, AlarmType, Member
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.waiting import until
+from tests.waiting import until
 
 NOSPACE = AlarmRequest(AlarmAction.ACTIVATE, MEMBER, AlarmType.NOSPACE)
 CORRUPT = AlarmRequest(AlarmAction.ACTIVATE, 6, AlarmType.CORRUPT)

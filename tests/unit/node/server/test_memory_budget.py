@@ -40,7 +40,7 @@ from tests.unit.node.server.grpc_wire import (
     watch,
     window,
 )
-from tests.unit.waiting import eventually
+from tests.waiting import eventually
 
 LIMIT = 8 * MIB
 OPEN_WINDOWS = settings(INITIAL_WINDOW_SIZE=1 << 30) + window(0, 1 << 30)

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from esker.protocol.messages import LeaseGrantRequest
+from tests.unit.node.access_matrix import TABLE, Row
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.node.services.test_access_matrix import TABLE, Row
 
 NO_LEADER = (503, "etcdserver: no leader")
 

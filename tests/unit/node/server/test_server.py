@@ -32,7 +32,7 @@ from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import MEMBER, LoneMember
 from tests.unit.node.raw_http import HEADER, get, post, put
 from tests.unit.node.server.http_client import Client, read_response, started
-from tests.unit.waiting import until
+from tests.waiting import until
 
 SMUGGLED = [
     post("/v3/kv/put", {"key": "YQ=="}, "Content-Length: 3"),

@@ -21,10 +21,9 @@ from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.duplex_fixture import EchoMethod
 from tests.unit.node.lone_member import LoneMember
 from tests.unit.node.raw_http import get, post
-from tests.unit.node.server.http_client import Client, read_response
-from tests.unit.waiting import soon, until
+from tests.unit.node.server.http_client import PATH, UPGRADE, Client, read_response
+from tests.waiting import soon, until
 
-PATH = "/v3/echo"
 WRITTEN_BYTES = 1 << 16
 
 
@@ -291,12 +290,6 @@ async def test_only_streams_take_websockets(streams: Streams) -> None:
     for path, status in ((b"kv/range", b"501"), (b"nothing", b"404")):
         reader = await streams.send(UPGRADE.replace(b"echo", path))
         assert (await soon(reader.readline())).split()[1] == status
-
-
-UPGRADE = (
-    f"GET {PATH} HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-).encode()
 
 
 async def test_a_ping_gets_a_pong(streams: Streams) -> None:

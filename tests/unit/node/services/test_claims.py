@@ -26,7 +26,7 @@ from esker.protocol.errors import (
 )
 from tests.unit.node.auth_fixture import ENABLE_AUTH, HASH, new_user
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.waiting import eventually, turns
+from tests.waiting import eventually, turns
 
 ITERATIONS = 12
 """More loop iterations than a claim takes."""

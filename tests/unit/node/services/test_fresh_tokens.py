@@ -17,7 +17,7 @@ from esker.node.auth.tokens import digest_of, new_token_secret
 from esker.protocol.messages import PutRequest
 from tests.unit.node.auth_fixture import ENABLE_AUTH
 from tests.unit.node.lone_member import LoneMember
-from tests.unit.waiting import until
+from tests.waiting import until
 
 RANGE = {"key": "aw=="}
 CALLS = [

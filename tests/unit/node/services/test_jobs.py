@@ -14,7 +14,7 @@ from esker.protocol import messages as m
 from esker.protocol.console_messages import JobRequest
 from esker.protocol.errors import TooManyRequests
 from esker.protocol.status import RequestFailed
-from tests.unit.node.services.test_access_matrix import guarded
+from tests.unit.node.access_matrix import guarded
 
 
 @pytest.mark.gate

@@ -21,7 +21,7 @@ from esker.protocol import errors
 from esker.protocol import messages as m
 from tests.unit.node.auth_fixture import ENABLE_AUTH, READWRITE, new_user
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.waiting import until
+from tests.waiting import until
 
 FORBIDDEN = m.PutRequest(b"b", lease=7)
 """Attaches a key to lease 7 that alice may neither read nor write."""

@@ -15,7 +15,7 @@ from esker.node.services.maintenance import ALARMS_MAX
 from esker.node.space.alarm import SpaceAlarm
 from esker.protocol import messages as m
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.waiting import turns, until
+from tests.waiting import turns, until
 
 
 async def test_the_number_of_raised_alarms_is_limited() -> None:

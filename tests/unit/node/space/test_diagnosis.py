@@ -22,7 +22,7 @@ from esker.protocol.messages import (
 )
 from tests.protobuf_messages import google
 from tests.unit.node.lone_member import MEMBER, LoneMember
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 EXCEEDED = "etcdserver: mvcc: database space exceeded"
 QUOTA = 3 << 20

@@ -9,7 +9,7 @@ import pytest
 
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import SLICE_ROWS_MAX, Compactor
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 
 class FakeBackend:

@@ -18,7 +18,7 @@ from esker.raft.driver.config import DriverConfig
 from esker.raft.driver.runner import Runner
 from esker.raft.driver.snapshot_sender import RETRY_SECONDS_MAX, SENDING_MAX, SnapshotSender
 from esker.raft.net.transport import SnapshotSource
-from tests.unit.waiting import eventually, turns
+from tests.waiting import eventually, turns
 
 FIRST = ConfState(voters=(1, 2, 3))
 SECOND = ConfState(voters=(1, 2, 3), learners=(4,))

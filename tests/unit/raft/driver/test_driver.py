@@ -32,7 +32,7 @@ from tests.unit.raft.driver_fixture import (
     StartNode,
     reject_call,
 )
-from tests.unit.waiting import turns
+from tests.waiting import turns
 
 
 def types(transport: MemoryTransport) -> list[MessageType]:

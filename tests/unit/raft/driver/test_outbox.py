@@ -6,7 +6,7 @@ import asyncio
 
 from esker.raft.driver.outbox import WAIT_SECONDS, Outbox
 from esker.raft.driver.runner import Runner
-from tests.unit.waiting import eventually
+from tests.waiting import eventually
 
 
 class Leader:

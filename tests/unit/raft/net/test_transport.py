@@ -46,7 +46,7 @@ from tests.unit.raft.transport_fixture import (
     read_whole_reply,
     snapshot_message,
 )
-from tests.unit.waiting import eventually, turns
+from tests.waiting import eventually, turns
 
 # -- messages
 

@@ -14,7 +14,7 @@ from esker.raft.core.types import Entry, Snapshot
 from esker.raft.wal.thread import WalThread
 from esker.raft.wal.wal import Wal, WalFailed
 from tests.faulty_disk import FaultyDisk
-from tests.unit.waiting import eventually, until
+from tests.waiting import eventually, until
 
 PATH = "/wal"
 

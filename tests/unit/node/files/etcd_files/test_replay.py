@@ -1,4 +1,4 @@
-"""Entries that esker rejects. tests/cluster/test_adoption.py replays logs that etcd wrote."""
+"""Entries that esker rejects. cluster/node/files/test_adoption.py replays etcd's own logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Telling a torn write from damage. tests/cluster/test_adoption.py reads logs that etcd wrote."""
+"""Telling a torn write from damage. cluster/node/files/test_adoption.py reads etcd's own logs."""
 
 from __future__ import annotations
 

@@ -1,0 +1,36 @@
+"""What the programs in the tests of `esker.client` share, in this process or in their own."""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+import sys
+from textwrap import dedent
+
+from esker.client import Client
+from tests.cluster.harness import Member
+
+PATIENCE = {"timeout": 30, "retry_timeout": 60}
+
+
+async def forever() -> None:
+    await asyncio.Event().wait()
+
+
+async def until_queued(kv: Client, name: str, number: int) -> None:
+    while await kv.count(f"{name}/", prefix=True) != number:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+
+
+def run_program(script: str, member: Member, prelude: str = "") -> list[str]:
+    """Return the lines that a program prints. It must print nothing to stderr."""
+    header = f"import asyncio, os, sys, threading, time, esker\nAT = {member.endpoint!r}\n"
+    command = [sys.executable, "-W", "error::ResourceWarning", "-W", "ignore:This process", "-u"]
+    done = subprocess.run(
+        [*command, "-c", prelude + header + dedent(script)],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.splitlines()

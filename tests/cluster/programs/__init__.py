@@ -1,0 +1,1 @@
+"""Other projects' programs, unmodified, with esker in the place of etcd."""
