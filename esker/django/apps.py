@@ -11,7 +11,7 @@ from typing import Any
 
 from django.apps import AppConfig
 from django.core import checks
-from django.db import Error
+from django.db import Error, connections
 
 from esker.django import databases
 
@@ -39,16 +39,13 @@ def check_outbox(**_: object) -> list[Any]:
     """It only warns, because an error would stop `migrate` too."""
     if databases.are_for_tests() or sys.argv[1:2] == ["migrate"]:
         return []
-    problems = []
-    for alias in databases.with_outbox():
+    problems, with_outbox = [], databases.with_outbox()
+    for alias, database in connections.settings.items():
+        if alias not in with_outbox and not database["ATOMIC_REQUESTS"]:
+            continue
         with suppress(Error, TimeoutError):  # While an image is built, there is no database.
             if not databases.on_own_connections(partial(databases.is_migrated, alias), _SECONDS):
-                problem = (
-                    f"The database {alias!r} has no table for the outbox,"
-                    " so a task cannot be enqueued in its transactions."
-                )
-                hint = f"Run `manage.py migrate --database={alias}`."
-                problems.append(checks.Warning(problem, hint=hint, id="esker.W001"))
+                problems.append(checks.Warning(databases.missing_table(alias), id="esker.W001"))
     return problems
 
 
@@ -60,4 +57,4 @@ def _report_in_web_server() -> None:
     databases.close_pools()
     for problem in problems:
         if not problem.is_silenced():
-            log.error("%s %s", problem.msg, problem.hint)
+            log.error("%s", problem.msg)

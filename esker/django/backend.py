@@ -50,8 +50,8 @@ class TaskBackend(framework.BaseTaskBackend):
         super().__init__(alias, params)
         self.config = Options.of(alias, self.options)
         namespace = self.config.client.get("namespace")
-        self.outbox_name = f"{os.fsdecode(namespace)}:{alias}" if namespace else alias
-        self.delivery = Delivery(self.outbox_name, self.store)
+        self.outbox = Outbox(f"{os.fsdecode(namespace)}:{alias}" if namespace else alias)
+        self.delivery = Delivery(self.outbox, self.store)
 
     @property
     def client(self) -> BlockingClient:
@@ -92,10 +92,10 @@ class TaskBackend(framework.BaseTaskBackend):
     def find(self, task_id: str) -> Record | None:
         """For a call with a unique key, return the state of the latest one with that key."""
         if databases.are_for_tests():
-            record = Outbox(self.outbox_name).find(task_id)
+            record = self.outbox.find(task_id)
         elif not (record := self.store().find(task_id, self.queues)) or record.id != task_id:
             # It may be in the outbox, or may have just left it.
-            record = databases.even_on_a_loop(lambda: Outbox(self.outbox_name).find(task_id))
+            record = databases.even_on_a_loop(lambda: self.outbox.find(task_id))
             record = record or self.store().find(task_id, self.queues)
         return record and replace(record, id=task_id)
 

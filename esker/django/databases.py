@@ -10,7 +10,7 @@ from pathlib import PurePath
 from threading import Thread
 from typing import Any, TypeVar
 
-from django.core.exceptions import SynchronousOnlyOperation
+from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
 Result = TypeVar("Result")
@@ -42,6 +42,19 @@ def is_migrated(alias: str) -> bool:
         if outbox_model()._meta.db_table in tables:  # noqa: SLF001
             _migrated.add(alias)
     return alias in _migrated
+
+
+def missing_table(alias: str) -> str:
+    return (
+        f"The database {alias!r} has no table for the outbox, so a task cannot be enqueued in its"
+        f" transactions. Run `manage.py migrate --database={alias}`. A router must allow the app"
+        " 'esker' there, and a data migration must depend on ('esker', '0001_initial')."
+    )
+
+
+def require_table(alias: str) -> None:
+    if not is_migrated(alias):
+        raise ImproperlyConfigured(missing_table(alias))
 
 
 def in_transaction() -> list[Any]:

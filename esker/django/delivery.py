@@ -5,7 +5,7 @@
     in every worker     do the same for the rows that are left
 
 Whatever stops the second step, the third repeats it, and the receipt keeps that from adding the
-task twice. If several databases are in a transaction, each gets a row, and the task needs them all.
+task twice. Each writable database in a transaction gets a row, and the task needs them all.
 Outside of a transaction, the job is put directly with its receipt, and gets a row only if the
 cluster does not respond.
 """
@@ -55,12 +55,10 @@ class Swept(NamedTuple):
 
 
 class Delivery:
-    """`name` is that of the outbox, and `store` opens the cluster. `announce` is called for a task
-    when it has been added.
-    """
+    """`store` opens the cluster. `announce` is called for a task when it has been added."""
 
-    def __init__(self, name: str, store: Callable[[], Store]) -> None:
-        self._name, self._store = name, store
+    def __init__(self, outbox: Outbox, store: Callable[[], Store]) -> None:
+        self._outbox, self._store = outbox, store
 
     @cached_property
     def _with_outbox(self) -> list[str]:
@@ -68,10 +66,9 @@ class Delivery:
 
     def add(self, record: Record, announce: Announce, is_transactional: bool) -> None:
         if databases.are_for_tests():
-            outbox = Outbox(self._name)
             # That is how Django and pytest-django stop a test that must not use the database.
             with suppress(AssertionError, RuntimeError):
-                outbox.save(record, outbox.databases())
+                self._outbox.save(record, self._outbox.databases())
             announce(record)
         elif not is_transactional:
             self._store().add(record)
@@ -85,7 +82,7 @@ class Delivery:
         if not self._with_outbox:
             self._store().add(record)
         elif not self._try_to_add(record):
-            databases.even_on_a_loop(lambda: Outbox(self._name).save(record, self._with_outbox[:1]))
+            databases.even_on_a_loop(lambda: self._outbox.save(record, self._with_outbox[:1]))
             return
         announce(record)
 
@@ -100,15 +97,14 @@ class Delivery:
         return True
 
     def _add_on_commit(self, record: Record, announce: Announce, in_transaction: list[Any]) -> None:
-        outbox = Outbox(self._name)
+        primary = self._with_outbox[:1]
         aliases = [
             each.alias
             for each in in_transaction
-            if each.alias in self._with_outbox
-            and (each.alias == self._with_outbox[0] or outbox.can_write(each.alias))
+            if each.alias in primary or self._outbox.can_write(each.alias)
         ]
         atomic = [each for each in in_transaction if not databases.is_manual(each)]
-        outbox.save(record, aliases)
+        self._outbox.save(record, aliases)
         if not aliases:
             _after_commits(atomic, partial(self._add_now, record, announce))
         elif len(atomic) == len(in_transaction):
@@ -119,22 +115,22 @@ class Delivery:
         if not self._is_paused():
             try:
                 # Otherwise a worker was quicker, and its receipt may be gone by now.
-                if Outbox(self._name).has_all_rows_of(record):
+                if self._outbox.has_all_rows_of(record):
                     self._deliver(record, announce)
             except Exception as error:
                 self._pause(error)
 
     def _deliver(self, record: Record, announce: Announce) -> None:
         is_added = self._store().hurried.add_once(record)
-        Outbox(self._name).delete(record)
+        self._outbox.delete(record)
         if is_added:
             announce(record)
 
     def _is_paused(self) -> bool:
-        return time.monotonic() < _paused_until.get(self._name, -inf)
+        return time.monotonic() < _paused_until.get(self._outbox.name, -inf)
 
     def _pause(self, error: Exception) -> None:
-        _paused_until[self._name] = time.monotonic() + _PAUSE_SECONDS
+        _paused_until[self._outbox.name] = time.monotonic() + _PAUSE_SECONDS
         log.warning("tasks wait in the outbox, from which a worker will take them: %s", error)
 
     def sweep(self, announce: Announce) -> Swept:
@@ -145,7 +141,7 @@ class Delivery:
             try:
                 if not databases.is_migrated(alias):
                     continue
-                rows = Outbox(self._name).rows(alias).filter(created__lt=due)
+                rows = self._outbox.rows(alias).filter(created__lt=due)
                 for queue, oldest in rows.order_by().values_list("queue").annotate(Min("created")):
                     horizon = min(horizon, oldest)
                     try:
@@ -167,16 +163,15 @@ class Delivery:
         return 0
 
     def _sweep_up(self, record: Record, announce: Announce) -> bool:
-        outbox = Outbox(self._name)
         try:
-            is_committed = outbox.has_all_rows_of(record)
+            is_committed = self._outbox.has_all_rows_of(record)
         except DatabaseError:  # The sweep of that database reports it.
             return False
         if not is_committed:
             if time.time() - (record.enqueued_at or 0) > _TRANSACTION_SECONDS_MAX:
                 names = " and ".join(record.databases)
                 log.warning("dropping %s, which not all of %s have committed", record.task, names)
-                outbox.delete(record)
+                self._outbox.delete(record)
             return False
         self._deliver(record, announce)
         return True

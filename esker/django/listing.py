@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from esker.client import JobInfo
 from esker.django.backend import TaskBackend, all_backends
-from esker.django.outbox import Outbox, records_in
+from esker.django.outbox import records_in
 from esker.django.records import Record, job_id_of
 
 STATES = {
@@ -72,7 +72,7 @@ class Search:
 
 def _listings(backend: TaskBackend, state: Any, outbox_limit: int) -> Iterator[Iterator[Row]]:
     if state == "outbox":
-        outbox = Outbox(backend.outbox_name)
+        outbox = backend.outbox
         for database in outbox.databases():
             records = records_in(outbox.rows(database)[:outbox_limit])
             yield (_in_outbox(backend, each) for each in records if each.databases[0] == database)
@@ -90,7 +90,7 @@ def _in_outbox(backend: TaskBackend, record: Record) -> Row:
 def find(task_id: str) -> Row | None:
     """For a call with a unique key, return the latest one with that key."""
     for backend in all_backends():
-        if record := Outbox(backend.outbox_name).find(task_id):
+        if record := backend.outbox.find(task_id):
             return _in_outbox(backend, record)
         store = backend.store().hurried
         if record := store.find(task_id, backend.queues):
@@ -109,7 +109,7 @@ def cancel(row: Row) -> bool:
     """A task may be on its way from the outbox to its queue."""
     store = row.backend.store().hurried
     if row.state == "outbox":
-        Outbox(row.backend.outbox_name).delete(row.record)
+        row.backend.outbox.delete(row.record)
         if not store.has(row.record):
             return True
     return store.queue(row.record.queue).remove(job_id_of(row.record.id))

@@ -26,13 +26,16 @@ class Outbox:
     """
 
     def __init__(self, name: str) -> None:
-        self.is_for_tests = databases.are_for_tests()
-        self._name = f"test:{name}" if self.is_for_tests else name
+        self._name = name
+
+    @property
+    def name(self) -> str:
+        return f"test:{self._name}" if databases.are_for_tests() else self._name
 
     def databases(self) -> list[str]:
         """Return the aliases of those that can have rows. Only the first has to be reachable."""
         aliases = databases.with_outbox()
-        if self.is_for_tests:
+        if databases.are_for_tests():
             return aliases[:1]
         found = list(filter(databases.is_migrated, aliases[:1]))
         for alias in aliases[1:]:
@@ -43,6 +46,7 @@ class Outbox:
 
     def can_write(self, database: str) -> bool:
         """A read-only replica can be in a transaction too, as with ATOMIC_REQUESTS."""
+        databases.require_table(database)
         try:
             with transaction.atomic(database):
                 self.rows(database).filter(id="").update(queue="")
@@ -56,14 +60,15 @@ class Outbox:
     def rows(self, database: str) -> Any:
         """Return a query set, with the oldest first."""
         rows = databases.outbox_model().objects.using(database)
-        return rows.filter(backend=self._name).order_by("created")
+        return rows.filter(backend=self.name).order_by("created")
 
     def save(self, record: Record, aliases: Sequence[str]) -> None:
         record.databases = list(aliases)
         for database, row_id in _places(record):
+            databases.require_table(database)
             self.rows(database).create(
                 id=row_id,
-                backend=self._name,
+                backend=self.name,
                 queue=record.queue,
                 created=record.enqueued_at,
                 record=record.encode().decode(),

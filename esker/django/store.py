@@ -2,7 +2,7 @@
 
 tasks/default.QUEUE/...        a queue. A task is a job, which is kept once it ends
 tasks/default/database         the identity of the database that the tasks belong to
-tasks/default/receipts/ID      when a task was delivered from the outbox
+tasks/default/receipts/ID      when a task was put, so that the outbox does not put it again
 tasks/default/schedules/NAME   the election of a periodic task
 tasks/default/latest/NAME      the ID of its latest job
 tasks/default/results/ID       a `Record` that release 0.4 has stored, which expires

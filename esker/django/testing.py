@@ -8,9 +8,9 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
-from esker.django import framework
+from esker.django import databases, framework
 from esker.django.backend import TaskBackend, all_backends
-from esker.django.outbox import Outbox, records_in
+from esker.django.outbox import records_in
 from esker.django.records import Record, job_id_of, storable
 from esker.django.runner import call, describe
 
@@ -34,8 +34,8 @@ def run_tasks() -> list[Any]:
 
 def _waiting() -> Iterator[tuple[TaskBackend, Record]]:
     for backend in all_backends():
-        outbox = Outbox(backend.outbox_name)
-        if not (outbox.is_for_tests and outbox.databases()):
+        outbox = backend.outbox
+        if not (databases.are_for_tests() and outbox.databases()):
             raise ImproperlyConfigured("run_tasks needs Django's test environment and a database")
         for record in records_in(outbox.rows(outbox.databases()[0])):
             if record.status == "READY":
@@ -49,7 +49,7 @@ def _order(record: Record) -> tuple[float, int]:
 
 def _run(backend: TaskBackend, record: Record) -> Any:
     """The waiting calls with the same unique key are one task."""
-    rows = Outbox(backend.outbox_name).rows(record.databases[0])
+    rows = backend.outbox.rows(record.databases[0])
     calls = records_in(rows.filter(id__startswith=job_id_of(record.id)))
     ids = [each.id for each in calls if each.status == "READY"]
 

@@ -12,7 +12,6 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -22,17 +21,6 @@ from tests.cluster.harness import free_port
 from tests.waiting import wait_until
 
 __all__ = ["alone", "new_cluster"]
-
-PREAMBLE = """
-import django; django.setup()
-from datetime import timedelta
-from django.db import transaction
-from django.utils import timezone
-from esker.django.framework import TaskResultDoesNotExist, task_backends
-from shop import *
-from unittest import TestCase
-raises = TestCase().assertRaises
-"""
 
 
 class Project:
@@ -55,11 +43,6 @@ class Project:
         options = {"env": self.environment(**extra), "cwd": self.home, "timeout": 60}
         command = [self.python, *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=False, **options)
-
-    def script(self, code: str, **extra: str) -> str:
-        done = self.run("-c", PREAMBLE + dedent(code), **extra)
-        assert done.returncode == 0, done.stderr
-        return done.stdout.strip()
 
     def enqueue(self, task: str, *arguments: str) -> str:
         return self._drive("enqueue", task, *arguments)

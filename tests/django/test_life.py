@@ -36,16 +36,10 @@ def test_other_commands_start_no_member_and_report_mistakes(project: Project) ->
 
 def test_a_task_waits_for_a_worker_that_knows_it(project: Project) -> None:
     old = project.worker(OLD_RELEASE="")
-    result_id = project.script("""
-        result = novelty.enqueue()
-        while not result.errors:
-            result.refresh()
-        assert not result.is_finished
-        print(result.id)
-    """)
+    result_id = project.call("releases.enqueue_what_the_worker_lacks")
     old.terminate()
     project.worker()
-    project.script(f"reach(novelty.get_result({result_id!r}), 'SUCCESSFUL')")
+    project.reach(result_id, "SUCCESSFUL")
 
 
 def test_tasks_outlive_their_code_and_their_queue(project: Project, alone: Member) -> None:
@@ -102,17 +96,16 @@ def test_the_health_file_follows_the_cluster(project: Project, alone: Member) ->
 def test_sigterm_lets_tasks_finish_and_gives_back_the_rest(project: Project) -> None:
     project.options = {"MAX_ATTEMPTS": 1}
     worker = project.worker("--drain=2")
-    quick, slow = project.script("print(*(wait_for.enqueue(each).id for each in 'ab'))").split()
+    quick, slow = (project.enqueue("wait_for", name) for name in "ab")
     project.wait_for_note("waiting a")
     project.wait_for_note("waiting b")
     worker.terminate()
     (project.home / "a").touch()
     assert worker.wait(30) == 0
-    statuses = f"print(*(wait_for.get_result(each).status for each in {quick, slow}))"
-    assert project.script(statuses) == "SUCCESSFUL READY"
+    assert project.call("results.print_statuses", quick, slow) == "SUCCESSFUL READY"
     (project.home / "b").touch()
     project.worker()
-    project.script(f"reach(wait_for.get_result({slow!r}), 'SUCCESSFUL')")
+    project.reach(slow, "SUCCESSFUL")
 
 
 def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone: Member) -> None:
@@ -124,14 +117,15 @@ def test_the_task_of_a_dead_worker_does_not_stay_running(project: Project, alone
         worker.kill()
         assert project.reach(task_id, "READY")["attempts"] == attempt
     project.worker()
-    assert {kind for kind, _ in project.reach(task_id, "FAILED")["errors"]} == {"JobLost"}
+    result = project.reach(task_id, "FAILED")
+    assert (result["attempts"], [kind for kind, _ in result["errors"]]) == (2, ["JobLost"] * 2)
     assert project.notes() == ["waiting ever"] * 2
 
 
 def test_a_worker_stops_during_an_outage(project: Project, alone: Member) -> None:
     project.options = {"ENDPOINTS": [alone.client_url]}
     worker = project.worker()
-    project.script("wait_for.enqueue('a')")
+    project.enqueue("wait_for", "a")
     project.wait_for_note("waiting a")
     alone.kill()
     (project.home / "a").touch()

@@ -53,7 +53,8 @@ def test_a_second_alias_of_one_database(new_project: Project, postgresql, option
     other = postgresql | {"OPTIONS": {"options": f"-c statement_timeout=20s {options}"}}
     new_project.variables = {"DATABASE": json.dumps(postgresql)}
     new_project.migrate()
-    new_project.call("commits.through_two_aliases", OTHER=json.dumps(other))
+    for router in {}, {"ROUTED": ""}:
+        new_project.call("commits.through_two_aliases", OTHER=json.dumps(other), **router)
 
 
 def test_an_unreachable_second_database_hides_no_result(project: Project) -> None:
@@ -71,8 +72,11 @@ def test_a_second_database_that_is_down_holds_up_only_its_own_tasks(project: Pro
     project.wait_for_note("echo both")
 
 
-def test_a_second_database_without_the_table_is_an_error(project: Project) -> None:
-    project.call("commits.in_a_database_without_the_table", OTHER=json.dumps({"NAME": "new.db"}))
+@pytest.mark.parametrize("router", [{}, {"ROUTED": ""}], ids=["not migrated", "router"])
+def test_a_second_database_without_the_table_is_refused(project: Project, router) -> None:
+    project.variables = {"OTHER": json.dumps({"NAME": "new.db", "ATOMIC_REQUESTS": True}), **router}
+    assert "esker.W001" in project.manage("check").stderr
+    project.call("commits.in_a_database_without_the_table")
 
 
 def test_a_member_that_cannot_start_is_an_outage(project: Project) -> None:

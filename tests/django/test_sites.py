@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
 from pathlib import Path
 
@@ -47,10 +46,13 @@ def test_a_second_site_is_refused(project: Project, alone: Member) -> None:
     project.migrate(**namesake)
     for path in ("staging.db", "moved/default.db"):
         shutil.copy(project.home / "default.db", project.home / path)
-    for other in (namesake, copy, database("unmigrated/default.db")):
-        for command in ("django", "esker_worker"), ("drive", "enqueue", "echo", "second"):
-            done = project.run("-m", *command, **other)
-            assert done.returncode == 1 and re.search("--adopt|migrate` first", done.stderr)
+    unmigrated = database("unmigrated/default.db")
+    for other in (namesake, copy, unmigrated):
+        worker = project.manage("esker_worker", **other)
+        advice = "manage.py migrate` first" if other is unmigrated else "--adopt"
+        assert worker.returncode == 1 and advice in worker.stderr
+        site = project.run("-m", "drive", "enqueue", "echo", "second", **other)
+        assert site.returncode == 1 and "--adopt" in site.stderr
     with esker.connect_blocking(alone.client_url) as kv:
         assert [job.id for job in kv.queue("tasks/default.default").list()] == [first]
 

@@ -7,19 +7,18 @@ import signal
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
-from unittest import TestCase, mock
+from unittest import mock
 
 from django.conf import settings
-from django.db import OperationalError, connection, connections, transaction
-from shop import echo, note
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connection, connections, transaction
+from shop import echo, note, raises
 
 from esker.client import OutcomeUnknown, QueueFull, Unavailable
 from esker.django.framework import TaskResultDoesNotExist, signals
 from esker.django.models import Task
 from esker.django.outbox import Outbox
 from esker.django.store import Store
-
-raises = TestCase().assertRaises
 
 
 def waiting():
@@ -177,9 +176,10 @@ def beside_a_manual_database():
 
 
 def through_two_aliases():
+    before = waiting()
     with transaction.atomic(), transaction.atomic("other"):
         echo.enqueue("once")
-    assert waiting() == 1 and not Task.objects.exists()
+    assert waiting() == before + 1 and not Task.objects.exists()
 
 
 def lose_a_response():
@@ -210,5 +210,8 @@ def in_both_databases():
 
 
 def in_a_database_without_the_table():
-    with raises(OperationalError), transaction.atomic("other"):
+    with raises(ImproperlyConfigured), transaction.atomic("other"):
         echo.enqueue("unprotected")
+    with raises(ImproperlyConfigured), transaction.atomic(), transaction.atomic("other"):
+        echo.enqueue("half protected")
+    assert not waiting() and not Task.objects.exists()

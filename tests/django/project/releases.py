@@ -3,6 +3,7 @@
 from datetime import timedelta
 from unittest import TestCase
 
+import shop
 from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
 from shop import echo, reach, reindex, wait_for_once
@@ -54,3 +55,11 @@ def write_schedules_as_for_celery():
     for mistake in {"schedule": 60}, {"every": "60"}:
         with TestCase().assertRaisesRegex(ImproperlyConfigured, "'poll'"):
             options(**mistake)
+
+
+def enqueue_what_the_worker_lacks():
+    result = shop.novelty.enqueue()
+    while not result.errors:
+        result.refresh()
+    assert not result.is_finished
+    print(result.id)

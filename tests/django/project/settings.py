@@ -16,6 +16,14 @@ DATABASES = {
 }
 DATABASES["default"] |= json.loads(os.environ.get("DATABASE", "{}"))
 DATABASES["other"] |= json.loads(os.environ.get("OTHER", "{}"))
+
+
+class OnlyInDefault:
+    def allow_migrate(self, database, app, **_):
+        return database == "default"
+
+
+DATABASE_ROUTERS = [OnlyInDefault()] if "ROUTED" in os.environ else []
 OPTIONS = json.loads(os.environ["OPTIONS"])
 TASKS = {
     "default": {

@@ -1,4 +1,4 @@
-"""The project's tasks, and what the tests' scripts import."""
+"""The project's tasks, and what its other modules share."""
 
 import asyncio
 import os
@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from datetime import timedelta
+from unittest import TestCase
 
 from django.conf import settings
 from django.db import connection
@@ -19,6 +20,8 @@ if "django_tasks" in settings.INSTALLED_APPS:
     from django_tasks import task
 else:
     from django.tasks import task
+
+raises = TestCase().assertRaises
 
 
 def note(*words):

@@ -84,6 +84,8 @@ class Terms(NamedTuple):
         return has_reached_limit and record.crashes > 1
 
     def failed(self, job: Stored, attempt: AttemptInfo) -> Move:
+        if attempt.error_type == _type_name(JobLost) and self.is_spent(job.record):
+            return buried(job, job.record)  # Its handler has lowered the limit, and not run it.
         record = _charged(job.record, attempt, crashes=0)
         if record.attempts >= self.max_attempts:
             return buried(job, record)
