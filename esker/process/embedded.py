@@ -178,7 +178,10 @@ class EmbeddedMember:
     def _open(self) -> None:
         if self._connection is not None and self._connection.is_owned:
             raise RuntimeError("the member has already been started")
-        self._connection = Attachment(self._data_dir, self._flags, self._secrets)
+        try:
+            self._connection = Attachment(self._data_dir, self._flags, self._secrets)
+        except PermissionError as error:
+            raise ServeError(f"cannot serve {self._data_dir}: {error}") from None
 
     def _closing(self) -> Iterator[float]:
         """Yield pauses until the supervisor has let this program go."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -21,10 +22,17 @@ _NEEDED = ("PYTHON", "LD_", "DYLD_", "ESKER_", "SSL_CERT_", "LANG", "LC_", "TZ")
 def as_owner(data_dir: Path, environment: Mapping[str, str]) -> dict[str, Any]:
     """Return the arguments of `subprocess.Popen` for the user and the environment.
 
-    A new directory gets the owner of its parent.
+    A new directory gets the owner of its parent. Raises PermissionError if that is meant for the
+    users of a group, since root cannot know which of them will need it.
     """
     paths = data_dir / SERVE_FOLDER, data_dir / "member", data_dir, *data_dir.parents
-    found = next(filter(os.path.lexists, paths)).lstat()
+    path = next(filter(os.path.lexists, paths))
+    found = path.lstat()
+    if os.geteuid() == found.st_uid == 0 and _is_for_another_group(found):
+        raise PermissionError(
+            f"{path} is shared with the group {found.st_gid}, which could not open root's data."
+            " Run this as the service's user, or first give the directory its owner and mode 700"
+        )
     if os.geteuid() != 0 or found.st_uid == 0:
         return {"env": dict(environment)}
     groups = []
@@ -38,3 +46,8 @@ def as_owner(data_dir: Path, environment: Mapping[str, str]) -> dict[str, Any]:
         "group": found.st_gid,
         "extra_groups": groups,
     }
+
+
+def _is_for_another_group(folder: os.stat_result) -> bool:
+    is_writable = stat.S_ISDIR(folder.st_mode) and bool(folder.st_mode & stat.S_IWGRP)
+    return is_writable and folder.st_gid not in (os.getegid(), *os.getgroups())

@@ -214,6 +214,17 @@ def test_root_leaves_the_directory_to_its_owner(project, program, is_first) -> N
 
 
 @needs_root
+def test_root_does_not_take_a_new_directory_from_a_group(project, program) -> None:
+    os.chown(project, 0, SITE)
+    project.chmod(0o2775)
+    with pytest.raises(Refused, match=str(project)):
+        program(AS_ROOT).serve(project / "kv")
+    assert not any(project.iterdir())
+    pid = program(AS_SITE).serve(project / "kv")
+    assert program(AS_ROOT).serve(project / "kv") == pid
+
+
+@needs_root
 def test_root_keeps_its_own_data_in_another_user_s_folder(project, program) -> None:
     os.chown(project, 0, 0)
     with esker.serve(project) as member, member.connect_blocking() as kv:
