@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from django.apps import apps
@@ -91,12 +92,12 @@ class TaskBackend(framework.BaseTaskBackend):
 
     def find(self, task_id: str) -> Record | None:
         """For a call with a unique key, return the state of the latest one with that key."""
+        in_outbox = partial(databases.even_on_a_loop, partial(self.outbox.find, task_id))
         if databases.are_for_tests():
-            record = self.outbox.find(task_id)
+            record = in_outbox()
         elif not (record := self.store().find(task_id, self.queues)) or record.id != task_id:
             # It may be in the outbox, or may have just left it.
-            record = databases.even_on_a_loop(lambda: self.outbox.find(task_id))
-            record = record or self.store().find(task_id, self.queues)
+            record = in_outbox() or self.store().find(task_id, self.queues)
         return record and replace(record, id=task_id)
 
     def check(self, **_kwargs: object) -> Iterator[Any]:

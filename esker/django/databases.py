@@ -8,8 +8,9 @@ from concurrent.futures import Future
 from datetime import UTC, datetime
 from pathlib import PurePath
 from threading import Thread
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
+from asgiref.sync import AsyncToSync
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, connections, router
 
@@ -123,6 +124,9 @@ def even_on_a_loop(query: Callable[[], Result]) -> Result:
     try:
         return query()
     except SynchronousOnlyOperation:
+        # Only the thread that waits for an async test can see the test's transaction.
+        if are_for_tests() and (thread := getattr(AsyncToSync.executors, "current", None)):
+            return cast(Result, thread.submit(query).result())
         return on_own_connections(query)
 
 

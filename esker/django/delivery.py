@@ -68,7 +68,9 @@ class Delivery:
         if databases.are_for_tests():
             # That is how Django and pytest-django stop a test that must not use the database.
             with suppress(AssertionError, RuntimeError):
-                self._outbox.save(record, self._outbox.databases())
+                databases.even_on_a_loop(
+                    lambda: self._outbox.save(record, self._outbox.databases())
+                )
             announce(record)
         elif not is_transactional:
             self._store().add(record)

@@ -3,6 +3,7 @@
 from datetime import timedelta
 from unittest import TestCase as PlainTestCase
 
+from asgiref.sync import sync_to_async
 from django.core.management import CommandError, call_command
 from django.db import transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
@@ -42,6 +43,11 @@ class Usual(TestCase):
         assert [each.return_value for each in run_tasks()] == [1, 1, "locked"]
         again.refresh()
         assert again.status == "SUCCESSFUL"
+
+    async def test_a_coroutine_uses_the_test_s_transaction(self):
+        result = echo.enqueue("from a coroutine")
+        assert echo.get_result(result.id).status == "READY"
+        assert [each.id for each in await sync_to_async(run_tasks)()] == [result.id]
 
     def test_no_worker_starts(self):
         self.assertRaises(CommandError, call_command, "esker_worker")
