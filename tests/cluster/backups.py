@@ -24,9 +24,26 @@ from esker.node.files.etcd_files.rows import EtcdKeyValue
 from tests.cluster.eskerctl import all_of, environment, ok
 from tests.cluster.harness import ROOT, Cluster, Member, free_port
 from tests.cluster.json_client import NO_RESPONSE, ApiError, Client, KeyValue, b64
+from tests.scripts import script
 from tests.waiting import wait_until
 
 State = dict[bytes, KeyValue]
+
+
+def impatient_eskerctl(clock_error: float) -> None:
+    import sys
+    import time
+
+    now = time.time
+    time.time = lambda: now() + clock_error
+
+    from esker.backup import status
+
+    status.PATIENCE_SECONDS = 3
+
+    from esker.ctl.__main__ import main
+
+    sys.exit(main())
 
 
 class BackupProcess:
@@ -46,11 +63,7 @@ class BackupProcess:
 
     def start(self, clock_error: float = 0) -> None:
         """The process's clock is ahead by `clock_error` seconds. It soon gives up on a file."""
-        main = (
-            f"import sys, time; now = time.time; time.time = lambda: now() + {clock_error}\n"
-            "from esker.backup import status; status.PATIENCE_SECONDS = 3\n"
-            "from esker.ctl.__main__ import main; sys.exit(main())"
-        )
+        main = script(impatient_eskerctl, clock_error)
         command = ["backup", "run", self.destination, f"--listen-metrics={self.address}"]
         if not any(flag.startswith("--key-file") for flag in self._flags):
             command.append("--plain")

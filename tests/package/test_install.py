@@ -18,6 +18,7 @@ import pytest
 from esker.testing import Cluster, free_port
 from tests.cluster.certificates import Authority
 from tests.docs.pages import steps
+from tests.scripts import script
 from tests.tidy.source import PACKAGES, ROOT
 
 # In one worker, so that the wheel is compiled once.
@@ -173,33 +174,37 @@ def test_example_project_works_in_an_environment_of_its_own(archives: Path, tmp_
 def test_commands_of_the_tutorial_install_esker(tmp_path: Path) -> None:
     (install,) = steps(ROOT / "docs/tutorial.md", test="tests/package/test_install.py")
     copy_source(tmp_path / "esker")
-    script = f"export ESKER_COMPILE=0\n{install.text}\nesker --version"  # To save minutes.
-    assert "esker Version" in run("sh", "-ec", script, cwd=tmp_path / "esker")
+    commands = f"export ESKER_COMPILE=0\n{install.text}\nesker --version"  # To save minutes.
+    assert "esker Version" in run("sh", "-ec", commands, cwd=tmp_path / "esker")
 
 
-CLIENT_PROGRAM = """
-import asyncio, importlib, pkgutil, sys
-import esker
-from esker.client import messages as m, rpcs
+def client_program() -> None:
+    import asyncio
+    import importlib
+    import pkgutil
+    import sys
 
-for module in pkgutil.walk_packages(esker.__path__, "esker."):
-    if not module.name.startswith("esker.django"):
-        importlib.import_module(module.name)
+    import esker
+    from esker.client import messages as m
+    from esker.client import rpcs
 
-url, cacert, cert, key = sys.argv[1:]
-options = dict(cacert=cacert, cert=cert, key=key, user="root", password="secret")
-with esker.connect_blocking(url, **options) as kv:
-    kv.call(rpcs.USER_ADD, m.AuthUserAddRequest("root", "secret"))
-    kv.call(rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("root", "root"))
-    kv.call(rpcs.AUTH_ENABLE)
-    kv.put("color", "red")
+    for module in pkgutil.walk_packages(esker.__path__, "esker."):
+        if not module.name.startswith("esker.django"):
+            importlib.import_module(module.name)
 
-async def main():
-    async with esker.connect(url, **options) as kv, kv.lock("paint"):
-        print((await kv.get("color")).value)
+    url, cacert, cert, key = sys.argv[1:]
+    options = {"cacert": cacert, "cert": cert, "key": key, "user": "root", "password": "secret"}
+    with esker.connect_blocking(url, **options) as kv:
+        kv.call(rpcs.USER_ADD, m.AuthUserAddRequest("root", "secret"))
+        kv.call(rpcs.USER_GRANT_ROLE, m.AuthUserGrantRoleRequest("root", "root"))
+        kv.call(rpcs.AUTH_ENABLE)
+        kv.put("color", "red")
 
-asyncio.run(main())
-"""
+    async def main():
+        async with esker.connect(url, **options) as kv, kv.lock("paint"):
+            print((await kv.get("color")).value)
+
+    asyncio.run(main())
 
 
 def use_client(*python: str | Path, cwd: Path) -> None:
@@ -208,7 +213,9 @@ def use_client(*python: str | Path, cwd: Path) -> None:
     cert, key = authority.issue("anyone")
     files = {"cert_file": cert, "key_file": key, "trusted_ca_file": authority.certificate}
     with Cluster(listen_client_urls=url, advertise_client_urls=url, **files):
-        output = run(*python, "-c", CLIENT_PROGRAM, url, authority.certificate, cert, key, cwd=cwd)
+        output = run(
+            *python, "-c", script(client_program), url, authority.certificate, cert, key, cwd=cwd
+        )
     assert output == "b'red'\n"
 
 

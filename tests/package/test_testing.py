@@ -29,6 +29,7 @@ from esker.client import messages as m
 from esker.snapshots.errors import SnapshotError
 from esker.testing import Cluster, Member, StartFailed, free_port
 from esker.testing.ports import PORTS
+from tests.scripts import script
 from tests.waiting import wait_until
 
 
@@ -214,21 +215,22 @@ def test_member_that_cannot_start_shows_its_log() -> None:
         pass
 
 
-KILLED = """
-import os, signal
-from esker.testing import Cluster
+def killed_test_run() -> None:
+    import os
+    import signal
 
-cluster = Cluster(2)
-cluster.start()
-cluster[1].pause()
-print(*(member.port for member in cluster), flush=True)
-os.kill(os.getpid(), signal.SIGKILL)
-"""
+    from esker.testing import Cluster
+
+    cluster = Cluster(2)
+    cluster.start()
+    cluster[1].pause()
+    print(*(member.port for member in cluster), flush=True)
+    os.kill(os.getpid(), signal.SIGKILL)
 
 
 def test_members_end_when_the_tests_are_killed() -> None:
     """A paused member exits too: its process group is orphaned and receives SIGHUP."""
-    command = [sys.executable, "-c", KILLED]
+    command = [sys.executable, "-c", script(killed_test_run)]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, timeout=60)
     ports = [int(port) for port in done.stdout.split()]
     assert len(ports) == 2

@@ -6,72 +6,78 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests import explore
 from tests.cluster.harness import Cluster
+from tests.scripts import script
 from tests.tidy.source import ROOT
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
-FAILS_ONCE = """
-from pathlib import Path
 
-def test_passes():
-    pass
+def fails_once() -> None:
+    from pathlib import Path
 
-def test_fails_only_on_its_first_run():
-    marker = Path(__file__).with_name("has-run")
-    has_run = marker.exists()
-    marker.touch()
-    assert has_run, "an acknowledged write is missing"
-"""
-DOES_NOT_RUN = """
-import pytest
+    def test_passes():
+        pass
 
-def test_skipped():
-    pytest.skip("a tool is missing")
+    def test_fails_only_on_its_first_run():
+        marker = Path(__file__).with_name("has-run")
+        has_run = marker.exists()
+        marker.touch()
+        assert has_run, "an acknowledged write is missing"
 
-@pytest.mark.xfail
-def test_expected_to_fail():
-    assert False
-"""
-HAS_NO_TIER = """
-import pytest
 
-@pytest.mark.slow
-def test_slow():
-    pass
-"""
-PRINTS_EXAMPLES = """
-import tests.conftest
-from hypothesis import given, strategies
+def does_not_run() -> None:
+    import pytest
 
-print("examples", end="")
-given(strategies.binary())(lambda data: print(data, end=""))()
-"""
+    def test_skipped():
+        pytest.skip("a tool is missing")
+
+    @pytest.mark.xfail
+    def test_expected_to_fail():
+        assert False
+
+
+def has_no_tier() -> None:
+    import pytest
+
+    @pytest.mark.slow
+    def test_slow():
+        pass
+
+
+def prints_examples() -> None:
+    from hypothesis import given, strategies
+
+    import tests.conftest  # noqa: F401 - it loads the profile
+
+    print("examples", end="")
+    given(strategies.binary())(lambda data: print(data, end=""))()
 
 
 @pytest.mark.parametrize(
     ("tests", "last_line"),
     [
-        pytest.param(FAILS_ONCE, "1 passed, 1 failed", id="fails once"),
-        pytest.param(DOES_NOT_RUN, "0 passed, 2 failed", id="skipped or expected to fail"),
-        pytest.param(HAS_NO_TIER, "0 passed, 1 failed", id="no tier"),
+        pytest.param(fails_once, "1 passed, 1 failed", id="fails once"),
+        pytest.param(does_not_run, "0 passed, 2 failed", id="skipped or expected to fail"),
+        pytest.param(has_no_tier, "0 passed, 1 failed", id="no tier"),
     ],
 )
-def test_a_tier_is_red(tests: str, last_line: str, tmp_path: Path) -> None:
-    (tmp_path / "test_it.py").write_text(tests)
+def test_a_tier_is_red(tests: Callable[[], None], last_line: str, tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(script(tests))
     options = "-p tests.conftest --fail-on-skip -c pyproject.toml --rootdir=$SCRATCH"
-    script = (
+    commands = (
         f". .ci/lib.sh; suite it run_pytest_with_processes {options} $SCRATCH/test_it.py; finish"
     )
     variables = {"BIN": str(Path(sys.executable).parent), "SCRATCH": str(tmp_path), "WORKERS": "0"}
     done = subprocess.run(
-        ["bash", "-c", script],
+        ["bash", "-c", commands],
         cwd=ROOT,
         env=os.environ | variables,
         capture_output=True,
@@ -90,7 +96,7 @@ def test_a_crash_fails_a_test_that_has_not_noticed_it(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("profile", "distinct"), [("fixed", 1), ("explore", 2)])
 def test_only_exploring_draws_new_examples(profile: str, distinct: int) -> None:
-    command = [sys.executable, "-c", PRINTS_EXAMPLES]
+    command = [sys.executable, "-c", script(prints_examples)]
     variables = os.environ | {"HYPOTHESIS_PROFILE": profile, "CI": "true"}
     outputs = {subprocess.check_output(command, cwd=ROOT, env=variables) for _ in range(2)}
     assert len(outputs) == distinct

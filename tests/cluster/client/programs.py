@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from textwrap import dedent
+from collections.abc import Callable
 
 from esker.client import Client
-from tests.cluster.harness import Member
+from tests.scripts import script
 
 PATIENCE = {"timeout": 30, "retry_timeout": 60}
 
@@ -22,12 +22,11 @@ async def until_queued(kv: Client, name: str, number: int) -> None:
         await asyncio.sleep(0.01)
 
 
-def run_program(script: str, member: Member, prelude: str = "") -> list[str]:
+def run_program(program: Callable[..., None], *arguments: object) -> list[str]:
     """Return the lines that a program prints. It must print nothing to stderr."""
-    header = f"import asyncio, os, sys, threading, time, esker\nAT = {member.endpoint!r}\n"
     command = [sys.executable, "-W", "error::ResourceWarning", "-W", "ignore:This process", "-u"]
     done = subprocess.run(
-        [*command, "-c", prelude + header + dedent(script)],
+        [*command, "-c", script(program, *arguments)],
         capture_output=True,
         text=True,
         check=False,

@@ -17,25 +17,12 @@ import pytest
 
 from tests.cluster.client.programs import run_program
 from tests.cluster.harness import Member, free_port, serving
+from tests.scripts import script
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.compat
 
-PATCH = "from gevent import monkey; monkey.patch_all()\n"
-APPLICATION = """
-import asyncio, os, time, esker
 
-kv = esker.connect_blocking({endpoint!r})
-flags = kv.mirror("web/")
-
-def application(environ, start):
-    assert asyncio._get_running_loop() is None  # Otherwise Django refuses all queries.
-    with kv.lock("web-lock"):
-        kv.add("web-requests")
-    start("200 OK", [])
-    time.sleep(0.02)  # This lets the other workers take requests.
-    return [b"%d %b" % (os.getpid(), flags["color"])]
-"""
 WORKERS = 4
 GUNICORN = f"gunicorn --workers={WORKERS} --bind={{address}} --worker-class=gevent"
 UWSGI = (
@@ -50,13 +37,33 @@ SERVERS = {
 }
 
 
+def shop(endpoint: str) -> None:
+    """The WSGI module that the servers load."""
+    import asyncio
+    import os
+    import time
+
+    import esker
+
+    kv = esker.connect_blocking(endpoint)
+    flags = kv.mirror("web/")
+
+    def application(environ, start):
+        assert asyncio._get_running_loop() is None  # Otherwise Django refuses all queries.
+        with kv.lock("web-lock"):
+            kv.add("web-requests")
+        start("200 OK", [])
+        time.sleep(0.02)  # This lets the other workers take requests.
+        return [b"%d %b" % (os.getpid(), flags["color"])]
+
+
 @pytest.mark.parametrize("server", SERVERS)
 def test_every_workers_mirror_follows(shared: Member, tmp_path: Path, server: str) -> None:
     address = f"127.0.0.1:{free_port()}"
     name, *flags = SERVERS[server].format(address=address, prefix=sys.prefix).split()
     if not (program := shutil.which(name, path=sysconfig.get_path("scripts"))):
         pytest.skip(f"{name} is not installed")
-    (tmp_path / "shop.py").write_text(APPLICATION.format(endpoint=shared.endpoint))
+    (tmp_path / "shop.py").write_text(script(shop, shared.endpoint))
 
     colors: dict[bytes, bytes] = {}
 
@@ -87,34 +94,55 @@ def test_every_workers_mirror_follows(shared: Member, tmp_path: Path, server: st
 
 def test_greenlets_wait_without_blocking_each_other(shared: Member) -> None:
     pytest.importorskip("gevent")
-    script = """
-    import gevent, signal
-    with esker.connect_blocking(AT.replace("127.0.0.1", "localhost")) as kv:
-        def increment():
-            with kv.lock("green-lock"):
-                found = kv.get("green")
-                kv.put("green", str(int(found.value if found else 0) + 1))
-        gevent.joinall([gevent.spawn(increment) for _ in range(20)], raise_error=True)
-        print(kv.get("green").value)
 
-        def work(lock):
-            kv.queue("green-jobs").put(repr(asyncio._get_running_loop()))
-            lock.wait()
-        with kv.leading("green-leader", "", work), kv.queue("green-jobs").take() as job:
-            print(job.value)
+    def program(endpoint: str) -> None:
+        from gevent import monkey
 
-        with gevent.Timeout(0.1, False), kv.queue("green-jobs").take():
-            print("the queue is empty")
-        print(signal.pthread_sigmask(signal.SIG_BLOCK, []), asyncio._get_running_loop())
-    """
-    assert run_program(script, shared, PATCH) == ["b'20'", "b'None'", "set() None"]
+        monkey.patch_all()
+
+        import asyncio
+        import signal
+
+        import gevent
+
+        import esker
+
+        with esker.connect_blocking(endpoint.replace("127.0.0.1", "localhost")) as kv:
+
+            def increment():
+                with kv.lock("green-lock"):
+                    found = kv.get("green")
+                    kv.put("green", str(int(found.value if found else 0) + 1))
+
+            gevent.joinall([gevent.spawn(increment) for _ in range(20)], raise_error=True)
+            print(kv.get("green").value)
+
+            def work(lock):
+                kv.queue("green-jobs").put(repr(asyncio._get_running_loop()))
+                lock.wait()
+
+            with kv.leading("green-leader", "", work), kv.queue("green-jobs").take() as job:
+                print(job.value)
+
+            with gevent.Timeout(0.1, False), kv.queue("green-jobs").take():
+                print("the queue is empty")
+            print(signal.pthread_sigmask(signal.SIG_BLOCK, []), asyncio._get_running_loop())
+
+    assert run_program(program, shared.endpoint) == ["b'20'", "b'None'", "set() None"]
 
 
-def test_an_embedded_member_under_gevent(shared: Member, tmp_path: Path) -> None:
+def test_an_embedded_member_under_gevent(tmp_path: Path) -> None:
     pytest.importorskip("gevent")
-    script = f"""
-    with esker.serve({str(tmp_path)!r}) as member, member.connect_blocking() as kv:
-        member.ready_blocking(60)
-        print(kv.put("a", "b").revision)
-    """
-    assert run_program(script, shared, PATCH) == ["2"]
+
+    def program(directory: str) -> None:
+        from gevent import monkey
+
+        monkey.patch_all()
+
+        import esker
+
+        with esker.serve(directory) as member, member.connect_blocking() as kv:
+            member.ready_blocking(60)
+            print(kv.put("a", "b").revision)
+
+    assert run_program(program, str(tmp_path)) == ["2"]

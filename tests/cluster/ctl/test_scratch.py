@@ -13,29 +13,33 @@ from pathlib import Path
 import pytest
 
 from esker.scratch import scratch_directory
+from tests.scripts import script
 from tests.waiting import wait_until
 
-PROGRAM = """
-import sys
-from pathlib import Path
-from esker.scratch import scratch_directory, scratch_file
-from esker.snapshots.files import atomic_write
 
-with {block} as path:
-    Path(path, {name!r}).write_text("swordfish")
-    print(flush=True)
-    sys.stdin.read()
-"""
-DIRECTORY = PROGRAM.format(block="scratch_directory()", name="copy")
-FILE = PROGRAM.format(block="scratch_file('copy')", name="")
-PART = PROGRAM.format(block="atomic_write('restored.db')", name="")
+def write_a_secret(kind: str) -> None:
+    import sys
+    from pathlib import Path
+
+    from esker.scratch import scratch_directory, scratch_file
+    from esker.snapshots.files import atomic_write
+
+    blocks = {
+        "directory": scratch_directory,
+        "file": lambda: scratch_file("copy"),
+        "part": lambda: atomic_write("restored.db"),
+    }
+    with blocks[kind]() as path:
+        Path(path, "copy" if kind == "directory" else "").write_text("swordfish")
+        print(flush=True)
+        sys.stdin.read()
 
 
 @contextmanager
-def running(program: str, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
+def running(kind: str, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
     """Yield a process that has written a secret in `folder`."""
     with subprocess.Popen(
-        [sys.executable, "-c", program],
+        [sys.executable, "-c", script(write_a_secret, kind)],
         cwd=folder,
         env=os.environ | {"TMPDIR": str(folder)},
         stdin=subprocess.PIPE,
@@ -59,23 +63,23 @@ def kill_with_children(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
-@pytest.mark.parametrize("program", [DIRECTORY, FILE, PART], ids=["directory", "file", "part"])
-def test_a_killed_process_leaves_nothing(tmp_path: Path, program: str) -> None:
-    with running(program, tmp_path) as process:
+@pytest.mark.parametrize("kind", ["directory", "file", "part"])
+def test_a_killed_process_leaves_nothing(tmp_path: Path, kind: str) -> None:
+    with running(kind, tmp_path) as process:
         os.killpg(process.pid, signal.SIGKILL)
     wait_until("the folder is empty", lambda: not os.listdir(tmp_path))
 
 
 def test_a_file_needs_nobody_to_delete_it(tmp_path: Path) -> None:
-    with running(FILE, tmp_path) as process:
+    with running("file", tmp_path) as process:
         kill_with_children(process)
     assert not secrets_in(tmp_path)
 
 
 def test_the_next_process_deletes_only_what_was_abandoned(tmp_path: Path) -> None:
-    with running(DIRECTORY, tmp_path):
+    with running("directory", tmp_path):
         in_use = secrets_in(tmp_path)
-        with running(DIRECTORY, tmp_path) as process:
+        with running("directory", tmp_path) as process:
             kill_with_children(process)
         assert len(secrets_in(tmp_path)) == 2
         with scratch_directory(str(tmp_path)):

@@ -23,29 +23,33 @@ from tests.cluster.etcd_programs import (
 from tests.cluster.full_database import ALL_HISTORY, QUOTA_BYTES, fill
 from tests.cluster.json_client import ApiError, Client
 from tests.cluster.operating import add, newcomer
+from tests.scripts import script
 from tests.waiting import wait_until
 
-INTERRUPTED = """
-import asyncio, os, runpy, signal, sys
-from esker.client import Client
 
-last_path, original = "/" + sys.argv.pop(1), Client.call
+def interrupted_eskerctl(last_path: str) -> None:
+    """An eskerctl that gets SIGINT between the request to `last_path` and its response.
 
-async def call(client, rpc, *arguments, **options):
-    response = await original(client, rpc, *arguments, **options)
-    if rpc.path == last_path:
-        os.kill(os.getpid(), signal.SIGINT)
-        await asyncio.Event().wait()
-    return response
+    A signal sent by the test would hit a different step on each run.
+    """
+    import asyncio
+    import os
+    import runpy
+    import signal
 
-Client.call = call
-runpy.run_module("esker.ctl", run_name="__main__")
-"""
-"""An eskerctl that gets SIGINT between a request and its response.
+    from esker.client import Client
 
-The first argument is the request's path. A signal sent by the test would hit a different step on
-each run.
-"""
+    original = Client.call
+
+    async def call(client, rpc, *arguments, **options):
+        response = await original(client, rpc, *arguments, **options)
+        if rpc.path == last_path:
+            os.kill(os.getpid(), signal.SIGINT)
+            await asyncio.Event().wait()
+        return response
+
+    Client.call = call
+    runpy.run_module("esker.ctl", run_name="__main__")
 
 
 @on_each_server
@@ -126,7 +130,7 @@ def test_an_interrupted_recovery_is_finished_by_the_next_run(
     fill(client)
     before = list(client.everything())
     for path in ("kv/compaction", "maintenance/defragment"):
-        program = (sys.executable, "-c", INTERRUPTED, path)
+        program = (sys.executable, "-c", script(interrupted_eskerctl, f"/{path}"))
         done = run("space", "recover", "--yes", at=at, program=program)
         assert (done.code, done.err.splitlines()[-1]) == (1, "Error: interrupted")
     assert "accepts writes again" in ok("space", "recover", "--yes", at=at)

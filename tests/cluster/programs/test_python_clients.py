@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -26,6 +27,7 @@ from tests.cluster.etcd_programs import (
     reference_output,
 )
 from tests.cluster.harness import Cluster, Member
+from tests.scripts import script
 
 pytestmark = [pytest.mark.compat, needs_etcd]  # The suites run etcdctl.
 
@@ -37,19 +39,37 @@ class Suite(NamedTuple):
     """One package's tests.
 
     - `requirements`: packages that our environment lacks or has in too new a version.
-    - `variables`: tell the tests where the first member is. PORT stands for its port, here and in
-      `conftest`.
-    - `conftest`: extra code for the suite's conftest.py.
+    - `variables`: tell the tests where the first member is. PORT stands for its port.
+    - `conftest`: its body becomes the suite's conftest.py, and gets that port.
     """
 
     package: str
     requirements: tuple[str, ...]
     flags: tuple[str, ...]
     variables: dict[str, str]
-    conftest: str
+    conftest: Callable[[int], None] | None = None
 
     def __str__(self) -> str:
         return self.package.partition("=")[0]
+
+
+def configure_aetcd(port: int) -> None:
+    import aetcd
+
+    initialize = aetcd.Client.__init__
+    initialize.__defaults__ = ("127.0.0.1", port, *initialize.__defaults__[2:])
+
+
+def configure_etcd3(port: int) -> None:
+    import etcd3
+    import hypothesis
+
+    etcd3.client.__defaults__ = ("127.0.0.1", port, *etcd3.client.__defaults__[2:])
+    # Some tests run a command for each of 100 examples.
+    hypothesis.settings.register_profile(
+        "few", max_examples=5, suppress_health_check=list(hypothesis.HealthCheck)
+    )
+    hypothesis.settings.load_profile("few")
 
 
 # Some tests of both suites connect to the default port.
@@ -58,35 +78,20 @@ AETCD = Suite(
     ("pytest-mock==3.15.1",),
     ("--with-cluster",),
     {"TEST_ETCD_HTTP_URL": URL},
-    """
-import aetcd
-
-aetcd.Client.__init__.__defaults__ = ("127.0.0.1", PORT, *aetcd.Client.__init__.__defaults__[2:])
-""",
+    configure_aetcd,
 )
 ETCD3 = Suite(
     "etcd3==0.12.0",
     ("protobuf==3.20.3", "mock==5.2.0", "six==1.17.0", "tenacity==6.3.1"),
     (),
     {"ETCDCTL_ENDPOINTS": URL, "TEST_ETCD_VERSION": "v3.4.0"},
-    # Some tests run a command for each of 100 examples.
-    """
-import etcd3
-import hypothesis
-
-etcd3.client.__defaults__ = ("127.0.0.1", PORT, *etcd3.client.__defaults__[2:])
-hypothesis.settings.register_profile(
-    "few", max_examples=5, suppress_health_check=list(hypothesis.HealthCheck)
-)
-hypothesis.settings.load_profile("few")
-""",
+    configure_etcd3,
 )
 ETCD3GW = Suite(
     "etcd3gw==2.8.0",
     ("oslotest==6.2.0", "fixtures==4.3.2", "testtools==2.9.2"),
     (),
     {"TOOZ_TEST_HTTP_URL": URL, "TOOZ_TEST_ETCD_PORT": "PORT"},
-    "",
 )
 
 
@@ -148,7 +153,8 @@ class Servers:
         source = self.programs.parent / "source"
         shutil.copytree(folder / "source", source)
         port = str(urlsplit(self.cluster[0].client_url).port)
-        (source / "conftest.py").write_text(suite.conftest.replace("PORT", port))
+        if suite.conftest:
+            (source / "conftest.py").write_text(script(suite.conftest, int(port)))
         inherited = {name: text for name, text in os.environ.items() if name[:7] != "PYTEST_"}
         environment = inherited | {
             "PATH": f"{self.programs}:{os.environ['PATH']}",

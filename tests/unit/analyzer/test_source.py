@@ -19,21 +19,25 @@ from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
 from esker.node.files.etcd_files.convert import to_esker
 from tests.etcd_snapshots import unpack
+from tests.scripts import script
 from tests.unit.analyzer.story import Story
 
-WRITE = """
-import sys, lmdb
-from esker.mvcc.lmdb.checksums import Tables
-from esker.mvcc.record import encode_put
-from esker.mvcc.revision import row_key
 
-first, last = map(int, sys.argv[2:])
-with lmdb.open(sys.argv[1], map_size=64 << 20, max_dbs=8) as member:
-    with Tables(member, ("key", "meta", "lease")).transaction() as txn:
-        for main in range(first, last):
-            txn.write("key", {row_key(main, 0): encode_put(b"k", bytes(1 << 20), 2, main, 1, 0)})
-"""
-"""LMDB can open a database only once per process, so the writer runs in a subprocess."""
+def write_rows(directory: str, first: int, last: int) -> None:
+    """LMDB can open a database only once per process, so the writer runs in a subprocess."""
+    import lmdb
+
+    from esker.mvcc.lmdb.checksums import Tables
+    from esker.mvcc.record import encode_put
+    from esker.mvcc.revision import row_key
+
+    with lmdb.open(directory, map_size=64 << 20, max_dbs=8) as member:
+        tables = Tables(member, ("key", "meta", "lease"))
+        with tables.transaction() as txn:
+            for main in range(first, last):
+                txn.write(
+                    "key", {row_key(main, 0): encode_put(b"k", bytes(1 << 20), 2, main, 1, 0)}
+                )
 
 
 @pytest.mark.gate
@@ -44,7 +48,7 @@ def test_the_file_may_grow_while_it_is_read(tmp_path: Path) -> None:
     (directory.parent / "CURRENT").write_text("g1\n")
 
     def write(first: int, last: int) -> None:
-        command = [sys.executable, "-c", WRITE, str(directory), str(first), str(last)]
+        command = [sys.executable, "-c", script(write_rows, str(directory), first, last)]
         subprocess.run(command, check=True)
 
     write(2, 3)

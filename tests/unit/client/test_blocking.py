@@ -12,29 +12,31 @@ import pytest
 from esker import client
 from esker.client import connect_blocking, rpcs
 from esker.protocol.messages import WatchResponse
+from tests.scripts import script
 from tests.unit.client.stub_server import HANG, StubServer
 
-# `interrupt_main` marks a signal as pending and wakes nobody, as a signal does that arrives just
-# before the wait.
-INTERRUPTED = """
-import _thread, sys, threading, esker
-with esker.connect_blocking(sys.argv[1], timeout=None) as kv:
-    try:
-        threading.Timer(0.2, _thread.interrupt_main).start()
-        kv.get("a")
-    except KeyboardInterrupt:
-        print("interrupted")
-"""
 
+def interrupted_get(endpoint: str) -> None:
+    """`interrupt_main` marks a signal as pending and wakes nobody, as a signal does that arrives
+    just before the wait.
+    """
+    import _thread
+    import threading
 
-def output_of(script: str, server: StubServer) -> str:
-    command = [sys.executable, "-W", "ignore", "-c", script, server.endpoint]
-    return subprocess.check_output(command, text=True, timeout=60)
+    import esker
+
+    with esker.connect_blocking(endpoint, timeout=None) as kv:
+        try:
+            threading.Timer(0.2, _thread.interrupt_main).start()
+            kv.get("a")
+        except KeyboardInterrupt:
+            print("interrupted")
 
 
 def test_a_signal_that_wakes_nobody_ends_an_endless_wait(server: StubServer) -> None:
     server.scripts = [[HANG]]
-    assert output_of(INTERRUPTED, server) == "interrupted\n"
+    command = [sys.executable, "-W", "ignore", "-c", script(interrupted_get, server.endpoint)]
+    assert subprocess.check_output(command, text=True, timeout=60) == "interrupted\n"
 
 
 def test_another_thread_closes_a_stream(server: StubServer) -> None:

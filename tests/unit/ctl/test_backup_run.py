@@ -42,6 +42,7 @@ from esker.client import (
 from esker.client.transport.codec import decode
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import ResponseHeader
+from tests.scripts import script
 from tests.unit.ctl.backup_fixture import START, Backup, at, flip_a_bit
 
 LEARNER, DOWN, PROXY = UnsupportedForLearner("learner"), Unavailable("down"), Unimplemented("404")
@@ -236,20 +237,24 @@ def test_the_keys_are_not_held_in_memory() -> None:
             tracemalloc.stop()
 
 
-IN_A_THREAD = """
-import ctypes, threading
-from esker.node.runtime.interpreter import tune_heap
-tune_heap()
-thread = threading.Thread(target=bytearray, args=[10_000])
-thread.start()
-thread.join()
-ctypes.CDLL(None).malloc_stats()
-"""
+def allocate_in_a_thread() -> None:
+    import ctypes
+    import threading
+
+    from esker.node.runtime.interpreter import tune_heap
+
+    tune_heap()
+    thread = threading.Thread(target=bytearray, args=[10_000])
+    thread.start()
+    thread.join()
+    ctypes.CDLL(None).malloc_stats()
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have no arenas")
 def test_threads_get_no_heap_of_their_own() -> None:
-    done = subprocess.run([sys.executable, "-c", IN_A_THREAD], capture_output=True, check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", script(allocate_in_a_thread)], capture_output=True, check=True
+    )
     assert done.stderr.count(b"Arena") == 1
 
 

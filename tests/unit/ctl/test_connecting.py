@@ -21,6 +21,7 @@ from esker.protocol.messages import (
     TxnResponse,
     WatchResponse,
 )
+from tests.scripts import script
 from tests.unit.client.stub_server import HANG, Abort, StubServer
 
 DENIED = Abort(7, "etcdserver: permission denied")
@@ -129,18 +130,20 @@ def test_a_replacement_that_stops_halfway_says_how_to_finish(
     assert (advice in capsys.readouterr().err) == is_unfinished
 
 
-INTERRUPTED_IN_A_FINALIZER = """
-import signal, subprocess
-from esker.ctl.__main__ import main
-subprocess.Popen.__del__ = lambda _: signal.raise_signal(signal.SIGINT)
-main()
-"""
+def interrupted_in_a_finalizer() -> None:
+    import signal
+    import subprocess
+
+    from esker.ctl.__main__ import main
+
+    subprocess.Popen.__del__ = lambda _: signal.raise_signal(signal.SIGINT)
+    main()
 
 
 def test_a_ctrl_c_during_a_finalizer_is_not_lost(server: StubServer) -> None:
     event = Event(EventType.PUT, KeyValue(b"a", mod_revision=2))
     server.scripts = [[WatchResponse(2, events=[event]), HANG]]
     command = [f"--endpoints={server.endpoint}", "watch", "a", "--", "true"]
-    program = [sys.executable, "-c", INTERRUPTED_IN_A_FINALIZER, *command]
+    program = [sys.executable, "-c", script(interrupted_in_a_finalizer), *command]
     done = subprocess.run(program, capture_output=True, timeout=30, check=False)
     assert (done.returncode, done.stderr) == (130, b"")

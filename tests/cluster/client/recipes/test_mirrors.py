@@ -91,8 +91,13 @@ def test_a_restore_takes_a_mirror_back(blocking, member, server, tmp_path):
 
 
 def test_recipes_work_in_the_child_of_a_fork(member):
-    script = """
-        kv = esker.connect_blocking(AT)
+    def program(endpoint: str) -> None:
+        import os
+        import sys
+
+        import esker
+
+        kv = esker.connect_blocking(endpoint)
         flags, jobs = kv.mirror("f/", prefix=True), kv.queue("q")
         jobs.put("a"), jobs.put("b"), kv.add("n")
         with jobs.take():
@@ -107,8 +112,8 @@ def test_recipes_work_in_the_child_of_a_fork(member):
         os.waitpid(pid, 0)
         flags.reach(kv.put("f/b", "").revision)
         print(len(flags), kv.add("n"))
-    """
-    assert run_program(script, member) == ["before the first use", "after b 2", "2 3"]
+
+    assert run_program(program, member.endpoint) == ["before the first use", "after b 2", "2 3"]
 
 
 async def test_reach_does_not_skip_a_delete_that_the_watch_has_yet_to_deliver(kv, monkeypatch):

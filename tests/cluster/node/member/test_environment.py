@@ -16,28 +16,38 @@ from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import run
 from tests.cluster.harness import Member
 from tests.cluster.operating import says
+from tests.scripts import script
 from tests.waiting import wait_until
 
-WITHOUT_LINUX = """
-import builtins, fcntl, os, socket
-del os.fdatasync, os.posix_fallocate, socket.TCP_USER_TIMEOUT
-socket.TCP_KEEPALIVE = socket.__dict__.pop("TCP_KEEPIDLE")
-fcntl.F_FULLFSYNC, real_fcntl = 51, fcntl.fcntl
-def full_fsync(descriptor, command, *rest):
-    if command != fcntl.F_FULLFSYNC:
-        return real_fcntl(descriptor, command, *rest)
-    os.write(2, b"F_FULLFSYNC\\n")
-    os.fsync(descriptor)
-fcntl.fcntl = full_fsync
-def without_proc(function):
-    def call(path=".", *arguments, **options):
-        if str(path).startswith("/proc"):
-            raise FileNotFoundError(2, "No such file or directory", path)
-        return function(path, *arguments, **options)
-    return call
-builtins.open, os.listdir = without_proc(open), without_proc(os.listdir)
-"""
-"""Makes the standard library look as it does on macOS."""
+
+def without_linux() -> None:
+    """Make the standard library look as it does on macOS."""
+    import builtins
+    import fcntl
+    import os
+    import socket
+
+    del os.fdatasync, os.posix_fallocate, socket.TCP_USER_TIMEOUT
+    socket.TCP_KEEPALIVE = socket.__dict__.pop("TCP_KEEPIDLE")
+    fcntl.F_FULLFSYNC, real_fcntl = 51, fcntl.fcntl
+
+    def full_fsync(descriptor, command, *rest):
+        if command != fcntl.F_FULLFSYNC:
+            return real_fcntl(descriptor, command, *rest)
+        os.write(2, b"F_FULLFSYNC\n")
+        return os.fsync(descriptor)
+
+    fcntl.fcntl = full_fsync
+
+    def without_proc(function):
+        def call(path=".", *arguments, **options):
+            if str(path).startswith("/proc"):
+                raise FileNotFoundError(2, "No such file or directory", path)
+            return function(path, *arguments, **options)
+
+        return call
+
+    builtins.open, os.listdir = without_proc(open), without_proc(os.listdir)
 
 
 def after(setup: str, module: str = "esker") -> tuple[str, ...]:
@@ -168,10 +178,10 @@ def test_closed_standard_streams(new_cluster: NewCluster) -> None:
 def test_without_linux_specific_apis(new_cluster: NewCluster) -> None:
     cluster = new_cluster(2)
     for member in cluster:
-        member.command = after(WITHOUT_LINUX)
+        member.command = after(script(without_linux))
     member = cluster.start()[0]
     synced = member.log().count("F_FULLFSYNC")
-    eskerctl = after(WITHOUT_LINUX, "esker.ctl")
+    eskerctl = after(script(without_linux), "esker.ctl")
     for words in (("put", "a", "b"), ("defrag",), ("space",), ("doctor",)):
         done = run("--endpoints", member.client_url, *words, program=eskerctl)
         assert done.out, done.err

@@ -16,6 +16,7 @@ from esker.mvcc.lmdb import readers
 from esker.mvcc.lmdb.backend import BatchLimits
 from esker.mvcc.lmdb.view import VIEWS_MAX
 from esker.mvcc.overlay import Batch
+from tests.scripts import script
 from tests.unit.mvcc.backends import (
     END,
     LEASE,
@@ -355,13 +356,15 @@ def test_a_view_that_is_cancelled_during_a_read_ends_after_it(rig: LmdbRig) -> N
     assert rig.backend.info().readers == 0
 
 
-READ_FOREVER = """
-import lmdb, sys, time
-environment = lmdb.open(sys.argv[1], readonly=True, create=False)
-with environment.begin():
-    print("reading", flush=True)
-    time.sleep(600)
-"""
+def read_forever(directory: str) -> None:
+    import time
+
+    import lmdb
+
+    environment = lmdb.open(directory, readonly=True, create=False)
+    with environment.begin():
+        print("reading", flush=True)
+        time.sleep(600)
 
 
 @pytest.mark.gate
@@ -369,7 +372,7 @@ def test_a_killed_reader_process_pins_no_pages(rig: LmdbRig) -> None:
     put_entries(rig.backend, 1, 100, b"v" * 3000)
     rig.flush()
     directory = rig.path / (rig.path / "CURRENT").read_text().strip()
-    command = [sys.executable, "-c", READ_FOREVER, str(directory)]
+    command = [sys.executable, "-c", script(read_forever, str(directory))]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as reader:
         assert reader.stdout is not None
         assert reader.stdout.readline() == "reading\n"

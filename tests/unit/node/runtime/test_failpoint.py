@@ -10,22 +10,25 @@ import pytest
 
 from esker.node.runtime import failpoint
 from esker.node.runtime.failpoint import EXIT_CODE, UnknownFailpoint, ignore, read_failpoints
+from tests.scripts import script
 
-DIE = """
-import os
-from esker.node.runtime.failpoint import read_failpoints
-hit = read_failpoints(os.environ)
-for turn in range(1, 6):
-    print(turn, flush=True)
-    hit("wal.before_sync")
-    hit("wal.after_sync")
-"""
+
+def hit_in_turns() -> None:
+    import os
+
+    from esker.node.runtime.failpoint import read_failpoints
+
+    hit = read_failpoints(os.environ)
+    for turn in range(1, 6):
+        print(turn, flush=True)
+        hit("wal.before_sync")
+        hit("wal.after_sync")
 
 
 def survived(failpoints: str) -> tuple[int, int]:
     """(exit code, number of iterations started) with `failpoints` armed."""
     done = subprocess.run(
-        [sys.executable, "-c", DIE],
+        [sys.executable, "-c", script(hit_in_turns)],
         env={**os.environ, "ESKER_FAILPOINTS": failpoints},
         capture_output=True,
         text=True,
