@@ -34,6 +34,7 @@ from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
 from tests.simulation.sim_loop import SimLoop
 from tests.simulation.sim_network import LinkFaults, peer_url
+from tests.simulation.waiting import until
 
 NAMES = ("m1", "m2", "m3")
 SETTINGS = ["--heartbeat-interval=200", "--election-timeout=1000", "--scrub-interval=0"]
@@ -155,12 +156,10 @@ class Operator:
     async def until(
         self, what: str, holds: Callable[[], object], poll_seconds: float = 0.1
     ) -> None:
-        deadline = self.cluster.loop.time() + _HEALING_SECONDS
-        while not holds():
-            if self.cluster.loop.time() > deadline:
-                states = [(m.name, m.listening, str(m.failure)[:200]) for m in self.team]
-                raise Violation(f"liveness: timed out waiting until {what}: {states}")
-            await asyncio.sleep(poll_seconds)
+        def explain() -> str:
+            return f"{what}: {[(m.name, m.listening, str(m.failure)[:200]) for m in self.team]}"
+
+        await until(holds, poll_seconds, seconds=_HEALING_SECONDS, explain=explain)
 
     def is_whole(self) -> bool:
         """Whether all members of the team vote in one cluster, and have every write."""

@@ -12,6 +12,7 @@ from esker.protocol.messages import PutRequest
 from tests.simulation.journal import Journal
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_loop import SimLoop
+from tests.simulation.waiting import until
 
 SETTINGS = ["--heartbeat-interval=20", "--election-timeout=200", "--strict-reconfig-check=false"]
 
@@ -48,12 +49,6 @@ def simulate(scenario: Callable[[SimCluster], Coroutine[None, None, None]], seed
 
 def is_sealed(member: SimMember) -> bool:
     return member.disk.exists(f"/{member.name}/member/DIVERGED")
-
-
-async def until(holds: Callable[[], object], poll_seconds: float = 0.05) -> None:
-    async with asyncio.timeout(20):
-        while not holds():  # noqa: ASYNC110 - no event to wait for
-            await asyncio.sleep(poll_seconds)
 
 
 async def founded(cluster: SimCluster, size: int, *more: str) -> SimMember:

@@ -53,6 +53,7 @@ from tests.simulation.recipes.run import RecipeRun
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_loop import Life, SimLoop
 from tests.simulation.swarm import OPERATOR_SEEDS, RECIPE_SEEDS, Options, draw
+from tests.simulation.waiting import until
 from tests.simulation.watchdog import Watchdog
 from tests.simulation.watching import Listener, Watcher
 from tests.simulation.workload import KvClient, LeaseClient, Locker
@@ -396,13 +397,10 @@ class Simulation:
     async def _until(
         self, what: str, holds: Callable[[], bool], seconds: float = _HEALING_SECONDS
     ) -> None:
-        """Wait until `holds` is true. Raises Violation on timeout."""
-        deadline = self.loop.time() + seconds
-        while not holds():
-            if self.loop.time() > deadline:
-                states = [_state(member) for member in self.cluster.members.values()]
-                raise Violation(f"liveness: timed out waiting until {what}: {states}")
-            await asyncio.sleep(0.1)
+        def explain() -> str:
+            return f"{what}: {[_state(member) for member in self.cluster.members.values()]}"
+
+        await until(holds, 0.1, seconds=seconds, explain=explain)
 
     def _check_history(self) -> None:
         story = checkers.Story(self.history)

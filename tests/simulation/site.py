@@ -18,12 +18,13 @@ from esker.node.identity.facts import Flags
 from esker.node.identity.recover import Recovery
 from esker.node.identity.start import Refused, Restart
 from esker.protocol.messages import PutRequest
-from tests.simulation.scenario import called, is_sealed, simulate, until
+from tests.simulation.scenario import called, is_sealed, simulate
 from tests.simulation.sim_backend import StateFile
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
 from tests.simulation.sim_discovery import SimDiscovery
 from tests.simulation.sim_files import restore
 from tests.simulation.sim_network import peer_url
+from tests.simulation.waiting import until
 
 SETTINGS = ["--heartbeat-interval=200", "--election-timeout=1000", "--scrub-interval=0"]
 FORCE = "--force-new-cluster"
@@ -231,12 +232,11 @@ class Site:
         assert all(is_sealed(member) and not member.serving for member in members)
 
     async def _until(self, holds: Callable[[], bool], members: Iterable[SimMember]) -> None:
-        for _ in range(600):
-            if holds():
-                return
-            await asyncio.sleep(0.1)
-        found = {m.name: (self.rows.get(m.name), m.serving and value_in(m)) for m in members}
-        raise AssertionError(f"timed out with {found}")
+        def explain() -> str:
+            found = {m.name: (self.rows.get(m.name), m.serving and value_in(m)) for m in members}
+            return f"the members are as expected: {found}"
+
+        await until(holds, 0.1, seconds=60, explain=explain)
 
 
 def value_in(member: SimMember) -> str:

@@ -17,18 +17,12 @@ from typing import NamedTuple
 import pytest
 
 from esker.mvcc.backend import KEY
+from tests.simulation.history import Violation
 from tests.simulation.planted import planted
 from tests.simulation.planted_bugs import Bug, Change
-from tests.simulation.scenario import (
-    founded,
-    is_sealed,
-    kill,
-    leading,
-    put,
-    simulate,
-    until,
-)
+from tests.simulation.scenario import founded, is_sealed, kill, leading, put, simulate
 from tests.simulation.sim_cluster import SimCluster, SimMember
+from tests.simulation.waiting import until
 
 COMPACTING = ("--snapshot-count=5", "--snapshot-catchup-entries=2")
 
@@ -172,5 +166,5 @@ BUGS = {
 @pytest.mark.system
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_caught(name: str) -> None:
-    with planted(Bug(name, "", (BUGS[name],))), pytest.raises((AssertionError, TimeoutError)):
+    with planted(Bug(name, "", (BUGS[name],))), pytest.raises((AssertionError, Violation)):
         simulate(partial(member_returns, story=STORIES[name]))

@@ -12,11 +12,12 @@ from esker.node.identity.alone import VALID_SECONDS
 from esker.node.identity.decide import LISTEN_SECONDS, Row
 from esker.protocol.messages import Member
 from tests.docs.pages import ROOT
-from tests.simulation.scenario import is_sealed, until
+from tests.simulation.scenario import is_sealed
 from tests.simulation.sim_cluster import TOKEN, Volume
 from tests.simulation.sim_files import give_etcd_files, restore
 from tests.simulation.sim_network import peer_url
 from tests.simulation.site import FORCE, THREE, Site, recover, scenario, value_in
+from tests.simulation.waiting import until
 
 pytestmark = pytest.mark.gate
 

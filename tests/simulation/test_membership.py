@@ -11,16 +11,10 @@ import pytest
 from esker.node.apply import schema
 from esker.node.apply.requests import CLUSTER
 from esker.node.apply.responses import MembersResponse
-from tests.simulation.scenario import (
-    SETTINGS,
-    changed,
-    founded,
-    leading,
-    simulate,
-    until,
-)
+from tests.simulation.scenario import SETTINGS, changed, founded, leading, simulate
 from tests.simulation.sim_cluster import SimCluster, SimMember
 from tests.simulation.sim_network import peer_url
+from tests.simulation.waiting import until
 
 
 async def added(cluster: SimCluster, name: str, *, is_learner: bool = False) -> SimMember:

@@ -27,12 +27,13 @@ from esker.protocol.messages import (
     RequestOp,
     TxnRequest,
 )
-from tests.simulation.scenario import is_sealed, until
+from tests.simulation.scenario import is_sealed
 from tests.simulation.sim_backend import StateFile
 from tests.simulation.sim_cluster import SimMember
 from tests.simulation.sim_discovery import SimDiscovery
 from tests.simulation.sim_network import peer_url
 from tests.simulation.site import FORCE, THREE, Site, recover, scenario, value_in
+from tests.simulation.waiting import until
 
 pytestmark = pytest.mark.gate
 

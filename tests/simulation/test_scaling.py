@@ -8,9 +8,9 @@ import pytest
 
 from esker.node.identity.decide import Row
 from esker.node.identity.spec import parse_spec
-from tests.simulation.scenario import until
 from tests.simulation.sim_network import peer_url
 from tests.simulation.site import THREE, Site, recover, scenario
+from tests.simulation.waiting import until
 
 pytestmark = pytest.mark.gate
 

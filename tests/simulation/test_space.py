@@ -12,8 +12,9 @@ from esker.node.apply.requests import Request
 from esker.node.config.settings import FLOOR_MS
 from esker.protocol.errors import NoSpace, TooManyRequests
 from esker.protocol.messages import AlarmType, DeleteRangeRequest, PutRequest
-from tests.simulation.scenario import founded, simulate, until
+from tests.simulation.scenario import founded, simulate
 from tests.simulation.sim_cluster import SimCluster, SimMember
+from tests.simulation.waiting import until
 
 QUOTA = 1 << 20
 FLOOR_SECONDS = FLOOR_MS / 1e3

@@ -11,8 +11,9 @@ import pytest
 from esker.node.apply.requests import Request
 from esker.protocol.errors import RequestTimedOut
 from esker.protocol.messages import LeaseGrantRequest, PutRequest, RequestOp, TxnRequest
-from tests.simulation.scenario import called, founded, simulate, until
+from tests.simulation.scenario import called, founded, simulate
 from tests.simulation.sim_cluster import SimCluster, SimMember
+from tests.simulation.waiting import until
 
 TTL, LEASE = 4, 7
 TICKS = ("--heartbeat-interval=100", "--election-timeout=1000")

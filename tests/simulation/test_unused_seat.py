@@ -32,11 +32,11 @@ from tests.simulation.scenario import (
     kill,
     put,
     simulate,
-    until,
 )
 from tests.simulation.sim_cluster import SimCluster, SimMember, Volume
 from tests.simulation.sim_network import peer_url
 from tests.simulation.swarm import draw
+from tests.simulation.waiting import until
 
 Setup = Callable[[SimCluster], Awaitable[SimMember]]
 """Starts a cluster of three voters, and returns X, which is not running yet."""

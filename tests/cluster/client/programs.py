@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from esker.client import Client
 from tests.scripts import script
+from tests.waiting import until
 
 PATIENCE = {"timeout": 30, "retry_timeout": 60}
 
@@ -18,8 +19,10 @@ async def forever() -> None:
 
 
 async def until_queued(kv: Client, name: str, number: int) -> None:
-    while await kv.count(f"{name}/", prefix=True) != number:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    async def is_queued() -> bool:
+        return await kv.count(f"{name}/", prefix=True) == number
+
+    await until(is_queued, pause=0.01)
 
 
 def run_program(program: Callable[..., None], *arguments: object) -> list[str]:

@@ -10,6 +10,7 @@ import pytest
 import esker
 from esker import client
 from esker.client import op
+from tests.cluster.client.programs import until_queued
 from tests.cluster.client.restoring import saved
 from tests.cluster.conftest import NewCluster
 from tests.cluster.etcd_programs import Programs, on_each_server, started
@@ -92,8 +93,7 @@ async def test_holders_and_waiters_notice_a_restore_that_has_their_claims(
     async with esker.connect(member.endpoint, **PATIENCE) as kv:
         blocks = kv.lock("m", ttl=600), kv.lock("m", ttl=600), kv.lease(600)
         tasks = [asyncio.create_task(hold(block)) for block in blocks]
-        while await kv.count("m/", prefix=True) < 2:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until_queued(kv, "m", 2)
         restore = await asyncio.to_thread(saved, member, server, tmp_path)
         await kv.txn(then=[op.put("lost", "")])
         await asyncio.to_thread(restore)

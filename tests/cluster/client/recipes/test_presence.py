@@ -13,10 +13,11 @@ pytestmark = on_each_server
 
 
 async def until_written(kv, key, after):
-    async with asyncio.timeout(30):
-        while not ((pair := await kv.get(key)) and pair.mod_revision > after.mod_revision):  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-    return pair
+    async def newer():
+        pair = await kv.get(key)
+        return pair and pair.mod_revision > after.mod_revision and pair
+
+    return await until(newer, pause=0.01, seconds=30)
 
 
 @pytest.mark.gate

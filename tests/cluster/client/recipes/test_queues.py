@@ -29,9 +29,10 @@ async def drain(jobs):
 
 
 async def until_no_keys(kv):
-    async with asyncio.timeout(30):
-        while await kv.count("q/", prefix=True):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    async def is_empty():
+        return not await kv.count("q/", prefix=True)
+
+    await until(is_empty, pause=0.05, seconds=30)
 
 
 async def states(jobs):

@@ -17,6 +17,7 @@ from esker.mvcc.errors import SnapshotExpired
 from esker.mvcc.lmdb.backend import BatchLimits, LmdbBackend
 from tests.unit.mvcc.backends import END, TABLES, on_loop, row
 from tests.unit.mvcc.backends import numbers as stored
+from tests.waiting import until
 
 SECONDS = 4.0
 KEPT = 300
@@ -83,8 +84,7 @@ async def test_everything_concurrently(tmp_path: Path) -> None:
 
     async def copy() -> None:
         nonlocal copied
-        while not backend.durable_index:  # noqa: ASYNC110 - nothing tells
-            await asyncio.sleep(0.01)
+        await until(lambda: backend.durable_index, pause=0.01)
         while loop.time() < ends:
             copied = await loop.run_in_executor(None, take_copy, backend)
 

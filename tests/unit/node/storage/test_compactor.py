@@ -9,7 +9,7 @@ import pytest
 
 from esker.node.runtime.histograms import Histograms
 from esker.node.storage.compactor import SLICE_ROWS_MAX, Compactor
-from tests.waiting import turns
+from tests.waiting import eventually, turns
 
 
 class FakeBackend:
@@ -86,8 +86,7 @@ async def test_reset_releases_barriers_and_abandons_the_running_job(running) -> 
     compactor.submit(FakeJob(backend, 5, 1_000_000))
     compactor.submit(FakeJob(backend, 6, 1))
     compactor.barrier(lambda: finished.append("barrier"))
-    while "step 5" not in backend.events:  # noqa: ASYNC110 - the job has no event to wait for
-        await asyncio.sleep(0)
+    await eventually(lambda: "step 5" in backend.events)
     compactor.reset()
     assert finished == ["barrier"]
     await reached(compactor)
