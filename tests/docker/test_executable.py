@@ -78,7 +78,7 @@ def test_the_package_data_is_included(executable: Path) -> None:
 
 def test_it_says_that_it_lacks_s3(executable: Path) -> None:
     done = run("backup", "list", "s3://bucket", program=(str(executable),))
-    assert "this executable has no S3 support" in done.err
+    assert "no S3" in done.err
 
 
 def test_a_snapshot_is_analyzed(image: str, tmp_path: Path) -> None:

@@ -139,7 +139,7 @@ def test_a_checkout_without_symlinks_does_not_build(tmp_path: Path) -> None:
     link = source / "esker/node"
     link.unlink()
     link.write_text("../node")  # What git writes where it cannot create a link.
-    with pytest.raises(AssertionError, match="esker/node must be a symlink"):
+    with pytest.raises(AssertionError, match=r"esker/node.*symlink"):
         run(sys.executable, "-m", "build", "--wheel", cwd=source)
     assert not list(source.rglob("*.whl"))
 

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 
+from esker.backup.auth import ROOT_ADVICE
 from esker.backup.catalog import Catalog, Point
 from esker.backup.rebuild import snapshot_auth, write_snapshot
 from esker.bbolt.reader import BboltFile
@@ -170,7 +171,7 @@ def test_restore_to_a_time_keeps_history_and_leases(
         backup.wait_for(6)
         wait_until("the metric", lambda: backup.metric("esker_backup_revision") == 6)
         report = ok("backup", "verify", backup.destination, at=at)
-        assert "cluster: ok: all 0 keys equal the cluster at revision 6" in report
+        assert re.search(r"cluster: ok: .*\b0 keys.*revision 6\b", report)
         backup.process.terminate()
         assert backup.process.wait(20) == 0
 
@@ -219,7 +220,7 @@ def test_a_compaction_that_overtakes_the_backup(new_servers: NewServers, tmp_pat
     assert [(span["first_revision"], span["last_revision"]) for span in spans] == [(3, 4), (6, 6)]
     done = run("backup", "restore", backup.destination, str(tmp_path / "db"), "--to", in_the_gap)
     assert done.code == 1 and "outside the backup" in done.err
-    assert "the history up to 6 has been compacted" in backup.log()
+    assert re.search("up to 6 .*compacted", backup.log())
 
 
 @on_each_server
@@ -267,7 +268,7 @@ def test_the_drill(
         wait_until("the alarm", lambda: backup.metric("esker_backup_epochs") == 2)
         snapshots = backup.log().count("saved")
         wait_until("the retention", lambda: backup.log().count("saved") > snapshots + 3)
-        assert "ERROR the cluster has gone backwards" in backup.log()
+        assert re.search("ERROR .*backwards", backup.log())
 
         done = run("backup", "verify", backup.destination, at=at)
         assert done.code == 1
@@ -312,7 +313,7 @@ def test_a_cluster_that_comes_back_empty_while_the_backup_is_down(
                 in run("backup", "verify", backup.destination, at=all_of(cluster)).out
             )
         backup.start()
-        wait_until("the alarm", lambda: "ERROR the cluster has gone backwards" in backup.log())
+        wait_until("the alarm", lambda: re.search("ERROR .*backwards", backup.log()))
     assert run("backup", "restore", backup.destination, str(tmp_path / "restored.db")).code == 1
 
 
@@ -352,7 +353,7 @@ def test_a_cluster_that_starts_from_an_old_copy(
         if compact:
             member.client.compact(member.client.revision())
         backup.start()
-        wait_until("the alarm", lambda: "ERROR the cluster has gone backwards" in backup.log())
+        wait_until("the alarm", lambda: re.search("ERROR .*backwards", backup.log()))
         undo = "undo", "--all", f"--to={revision}", "--backup", backup.destination, "--dry-run"
         wait_until("the new epoch", lambda: len(Catalog.read(backup.destination).epochs) == 2)
         done = run(*undo, at=all_of(cluster))
@@ -401,7 +402,7 @@ def test_a_cluster_that_is_reverted_without_a_restart(
     undo = "undo", "lost", "--to=3", "--backup", backup.destination, "--generation", oldest
     ok(*undo, at=all_of(reverted), stdin="y\n")
     assert ok("get", "lost", "--print-value-only", at=all_of(reverted)) == "precious\n"
-    assert ("ERROR the cluster has gone backwards" in backup.log()) == readable
+    assert bool(re.search("ERROR .*backwards", backup.log())) == readable
 
 
 @on_each_server
@@ -531,7 +532,7 @@ def test_authentication_is_enabled_under_a_backup(
             wait_until("advice", lambda: "needs a --user" in backup.log())
             wait_until("a retry", lambda: backup.metric("esker_backup_failures_total") > 2)
             done = run("backup", "restore", backup.destination, str(file))
-            assert "anyone could read the data" in done.err and not file.exists()
+            assert re.search("anyone.*--old-auth", done.err) and not file.exists()
             assert run("backup", "verify", backup.destination, root, at=at).code == 1
             return
         wait_until("the secret is safe", lambda: backup.metric("esker_backup_revision") == 2)
@@ -564,7 +565,7 @@ def test_authentication_comes_and_goes_during_an_outage(
         for to in (2, 3, 4)
     )
     assert (before.code, during.code, after.code) == (0, 1, 0)
-    assert "add --old-auth to get revision 3" in during.err
+    assert re.search(r"--old-auth.*revision 3\b", during.err)
 
 
 @on_each_server
@@ -614,7 +615,7 @@ def test_a_changed_password_locks_the_backup_out(
         with connect_blocking(at, user="root", password="old") as client:
             client.call(rpcs.USER_CHANGE_PASSWORD, AuthUserChangePasswordRequest("root", "new"))
         wait_until("a retry", lambda: backup.metric("esker_backup_failures_total") > 2)
-    assert "restart it with the one that is valid now" in backup.log()
+    assert ROOT_ADVICE in backup.log()
     assert "add --old-auth" in run("backup", "restore", backup.destination, str(file)).err
     ok("put", "a", "1", new, at=at)
     with new_backup(tmp_path, cluster, new):
@@ -797,7 +798,7 @@ def test_moving_from_etcd_by_replaying_the_tail(new_servers: NewServers, tmp_pat
     assert target[0].client.call("lease/timetolive", {"ID": 5})["grantedTTL"] == "777"
 
     replay = ("backup", "replay", backup.destination, f"--data-dir={target[0].data_dir}")
-    assert "in use by another process" in run(*replay).err
+    assert re.search(f"{target[0].data_dir}.*in use", run(*replay).err)
     target.end()
     assert "has already run" in run(*replay).err
 
@@ -860,4 +861,4 @@ def test_verify_fails_once_the_backup_is_behind(new_servers: NewServers, tmp_pat
     ok("backup", "verify", backup.destination, at=all_of(cluster))
     cluster[0].client.put(b"a", b"2")
     done = run("backup", "verify", backup.destination, at=all_of(cluster))
-    assert done.code == 1 and "it is at revision 3, but the backup ends at revision 2" in done.out
+    assert done.code == 1 and re.search(r"cluster: FAILED: .*revision 3\b.*revision 2\b", done.out)

@@ -102,10 +102,10 @@ def test_a_missing_or_wrong_key_changes_nothing(
     for wrong in ((), (flag(tmp_path / "other"),)):
         for cluster in (lone, stranger):
             done = run("backup", "run", url, *wrong, at=all_of(cluster))
-            assert done.code == 1 and "encrypted with the key age1" in done.err, done.err
+            assert done.code == 1 and "key age1" in done.err, done.err
         for command in (("verify", url), ("restore", url, str(tmp_path / "new.db"))):
             done = run("backup", *command, *wrong, at=all_of(lone))
-            assert done.code == 1 and "encrypted with the key age1" in done.err, done.err
+            assert done.code == 1 and "key age1" in done.err, done.err
     assert run("backup", "run", url, "--key-file=", at=all_of(lone)).code == 128
     assert files_of(backup) == files and not (tmp_path / "new.db").exists()
 

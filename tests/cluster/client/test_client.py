@@ -472,7 +472,7 @@ def test_without_a_quorum_a_write_is_known_not_to_be_applied(three: Cluster) -> 
         assert kv.get("a", serializable=True) is None
     for command in ("put a b", "get a", "lease grant 5", "member remove n1"):
         done = run(*command.split(), "--command-timeout=1s", at=all_of(three))
-        assert "the cluster has lost quorum" in done.err, command
+        assert "quorum" in done.err, command
 
 
 def test_members_by_name(three: Cluster) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -56,7 +57,7 @@ def test_without_the_gateway(etcd: Member) -> None:
 def test_with_http_on_another_port(etcd: Member) -> None:
     etcd.flags["listen-client-http-urls"] = f"http://127.0.0.1:{free_port()}"
     start(etcd)
-    assert "because /metrics is not available on this port" in use_the_tools(etcd)
+    assert re.search("skipped .*/metrics", use_the_tools(etcd))
 
 
 def test_with_users_identified_by_certificate(etcd: Member, tmp_path: Path) -> None:

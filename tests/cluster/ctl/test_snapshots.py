@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -123,9 +124,7 @@ def test_save_picks_a_healthy_member(cluster: Cluster, tmp_path: Path) -> None:
 
     cluster[0].kill()
     done = run("snapshot", "save", snapshot, "--command-timeout=2s", at=all_of(cluster))
-    assert (
-        f"no member is healthy. Using {cluster[2].client_url}, at revision {revision}" in done.err
-    )
+    assert re.search(rf"Warning: .*{cluster[2].client_url}\b.*revision {revision}\b", done.err)
 
     cluster[2].kill()
     done = run("snapshot", "save", snapshot, at=all_of(cluster))

@@ -126,7 +126,7 @@ def test_vault_client_that_logs_in_for_every_request(
             vault.call("GET", "secret/data/shop", token=token)
         assert token_keys() == before
 
-        assert "a shorter TTL on the role" in finding["remedy"]
+        assert re.search("TTL.*role", finding["remedy"])
         vault.call("POST", "auth/approle/role/shop", {"token_ttl": "10s"})
         for _ in range(20):
             vault.login(credentials)

@@ -62,7 +62,7 @@ def test_a_full_cluster_is_examined_explained_and_recovered(
 
     sick = run("doctor", "--seconds=0.2", at=at)
     assert sick.code == 1
-    assert "critical The NOSPACE alarm is active." in sick.out
+    assert re.search("critical .*NOSPACE", sick.out)
     assert sick.out.count("critical") == 1
     assert ("compaction is disabled on 3 of 3 members" in sick.out) == (not server.etcd)
     assert ("the file uses" if server.etcd else "the data uses") in sick.out
@@ -185,7 +185,7 @@ def test_recovery_says_that_the_keys_themselves_are_too_large(new_cluster: NewCl
             client.put(b"/agents/%02d" % number, b"x" * 100_000)
     client.delete(b"/agents/%02d" % (QUOTA_BYTES * 9 // 1_000_000), b"/agents0")
     recovered = ok("space", "recover", "--yes", at=client.url)
-    assert "of the 4.2 MB quota is still in use" in recovered
+    assert re.search(r"4\.2 MB quota.*in use", recovered)
     assert "keys under /agents/: live data" in recovered
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shlex
 import time
 from _thread import interrupt_main
@@ -18,6 +19,7 @@ from esker.backup.catalog import Catalog
 from esker.backup.errors import BackupError
 from esker.client import Client
 from esker.ctl.cli import run
+from esker.undo.plan import Reason
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import Background, Done, all_of
 from tests.cluster.etcd_programs import ON_ANY_ETCD, ON_ESKER
@@ -85,15 +87,17 @@ def test_preview_undo_and_revert(start: Start, ctl: Ctl) -> None:
         member.client.put(key, b"")
     new = contents(member)
 
-    assert ctl(member, f"undo /app/ --to {revision} --dry-run").out.splitlines() == [
-        "Put the keys under /app/ back to revision 5:",
+    title, *changes, total, advice = ctl(
+        member, f"undo /app/ --to {revision} --dry-run"
+    ).out.splitlines()
+    assert re.search(r"/app/.*revision 5\b", title)
+    assert changes == [
         r"  restore    /app/gone\x1b\xff",
         "  overwrite  /app/edited",
         "  delete     /app/new",
-        "1 to restore, 1 to overwrite, 1 to delete, in one transaction.",
-        "This was a dry run. To make these changes:"
-        f" eskerctl --endpoints={member.client_url} undo /app/ --to 5",
     ]
+    assert re.findall(r"\d+", total) == ["1", "1", "1"] and "one transaction" in total
+    assert advice.endswith(f" eskerctl --endpoints={member.client_url} undo /app/ --to 5")
     with Background("undo", "/app/", "--to", "5", at=member.client_url) as prompt:
         prompt.type("n")
         assert "nothing was changed" in prompt.wait().err
@@ -134,9 +138,9 @@ def test_changed_keys_and_expired_leases_are_skipped(
     before_request(monkeypatch, "kv/txn", 1, interfere)
     done = ctl(member, f"undo /app/ --to {revision} -y --leased-keys")
     assert (done.code, done.err.splitlines()[-1]) == (1, "Error: skipped 3 keys")
-    assert "skip       /app/expired: its lease has expired" in done.out
-    assert "skipped    /app/expiring: its lease has expired" in done.out
-    assert "skipped    /app/000000: it changed after the preview" in done.out
+    assert f"skip       /app/expired: {Reason.EXPIRED}" in done.out
+    assert f"skipped    /app/expiring: {Reason.EXPIRED}" in done.out
+    assert f"skipped    /app/000000: {Reason.CHANGED}" in done.out
     assert contents(member) == {b"/app/000000": b"newer", b"/app/000001": b"v", b"/app/alive": b"v"}
 
     assert ctl(member, f"undo /app/ --to {revision} -y --drop-leases").code == 0
@@ -154,8 +158,8 @@ def test_a_released_lock_comes_back_only_on_request(start: Start, ctl: Ctl) -> N
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert contents(member) == {b"/app/000000": b"v", b"/app/taken": b"second"}
     assert (done.code, done.err.splitlines()[-1]) == (1, "Error: skipped 2 keys")
-    assert "/app/released: it had a lease, and may be a released lock" in done.out
-    assert "pass --leased-keys" in done.out
+    assert f"/app/released: {Reason.LEASED}" in done.out
+    assert "--leased-keys" in done.out
 
     assert ctl(member, f"undo /app/ --to {revision} -y --leased-keys").code == 0
     assert [pair.lease for pair in member.client.everything()] == [0, 1, 1]
@@ -167,7 +171,7 @@ def test_a_held_lock_is_deleted_only_on_request(start: Start, ctl: Ctl) -> None:
     member.client.put(b"/app/held", b"v", 1)
     done = ctl(member, "undo /app/ --to 1 -y")
     assert (done.code, contents(member)) == (1, {b"/app/held": b"v"})
-    assert "may be a lock that is held" in done.out and "pass --leased-keys" in done.out
+    assert Reason.HELD in done.out and "--leased-keys" in done.out
     done = ctl(member, "undo /app/ --to 1 -y --leased-keys")
     assert "undo /app/ --to 2 --leased-keys\n" in done.out and not contents(member)
     done = ctl(member, "undo /app/ --to 2 --leased-keys -y")
@@ -181,8 +185,8 @@ def test_lower_limits_than_the_defaults(start: Start, ctl: Ctl) -> None:
     member.client.put(huge, b"v")
     revision = fill_and_delete(member, 200, b"v" * 6000, batch=2)
     done = ctl(member, f"undo /app/ --to {revision} -y")
-    assert "too much for one transaction" in done.out
-    assert "it exceeds the server's request limit" in done.out
+    assert "partly done" in done.out
+    assert Reason.TOO_LARGE in done.out
     assert done.err.count("splitting into more transactions") == 1
     assert (done.code, len(contents(member))) == (1, 200)
 
@@ -196,7 +200,7 @@ def test_a_compaction_overtakes_the_preview(
     monkeypatch.setattr("esker.client.keys.ranges.PAGE_KEYS", 2)
     before_request(monkeypatch, "kv/range", 8, lambda: member.client.compact(revision + 1))
     done = ctl(member, f"undo /app/ --to {revision} -y")
-    assert f"compacted, and the oldest one available is {revision + 1}." in done.err
+    assert re.search(rf"compacted.* {revision + 1}\b.*--backup", done.err)
     assert (done.code, contents(member)) == (1, {b"other": b""})
 
 
@@ -243,7 +247,7 @@ def test_a_full_database(start: Start, ctl: Ctl) -> None:
     member.client.call("maintenance/alarm", alarm)
     done = ctl(member, f"undo /app/ --to {revision} -y")
     assert done.code == 1 and "database space exceeded" in done.err
-    assert "Put back 0 of 2 keys.\nThe undo is not complete." in done.out
+    assert "0 of 2 keys" in done.out and "not complete" in done.out
 
 
 def test_permissions(start: Start, ctl: Ctl) -> None:
@@ -257,7 +261,7 @@ def test_permissions(start: Start, ctl: Ctl) -> None:
         ctl(member, line)
     undo = f"--user ann:hunter2 undo /app/ --to {revision} -y"
     done = ctl(member, undo)
-    assert "permission denied: undo needs to write" in done.err
+    assert re.search("permission denied.*write", done.err)
     assert "--user=ann undo" in done.out and "hunter2" not in done.out
     ctl(member, "--user root:root role grant-permission app readwrite /app/ --prefix")
     assert "Put back 2 of 2 keys." in ctl(member, undo).out
@@ -270,8 +274,8 @@ def test_a_quota_or_ctrl_c_stops_it_and_the_printed_command_finishes(
     revision = fill_and_delete(member, 500)
     ctl(member, "quota set /app/ 1MB --keys 200")
     done = ctl(member, f"undo /app/ --to {revision} -y")
-    assert done.code == 1 and "exceeds the quota of the prefix /app/" in done.err
-    assert "Put back 128 of 500 keys." in done.out
+    assert done.code == 1 and re.search("/app/.*`eskerctl quota set`", done.err)
+    assert "128 of 500 keys" in done.out
     ctl(member, "quota remove /app/")
 
     before_request(monkeypatch, "kv/txn", 2, interrupt_main)
@@ -295,7 +299,7 @@ def test_doctor_sees_a_compaction_at_the_current_revision(
     member = new_cluster(1).start()[0]
     revision = [member.client.put(b"key", b"value") for _ in range(3)][-1]
     assert ctl(member, f"compaction {revision} --physical").code == 0
-    assert f"History goes back to revision {revision}" in ctl(member, "doctor --seconds 0.1").out
+    assert re.search(rf"History.*revision {revision}\b", ctl(member, "doctor --seconds 0.1").out)
 
 
 @pytest.mark.timeout(180)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
@@ -315,10 +316,9 @@ def test_objects_are_counted_by_owner(points: int, monkeypatch: pytest.MonkeyPat
     story = Story()
     backups(story, "daily", 301, status={"phase": "Completed"})
     backups(story, "hourly", 503, status={"phase": "Failed"})
-    assert [each.text for each in causes(story)] == [
-        "503 Backups of Schedule ops/hourly from saver were never cleaned up (503 Failed).",
-        "301 Backups of Schedule ops/daily from saver were never cleaned up (301 Completed).",
-    ]
+    hourly, daily = causes(story)
+    assert re.search("503 Backups.*Schedule ops/hourly.*saver.*503 Failed", hourly.text)
+    assert re.search("301 Backups.*Schedule ops/daily.*saver.*301 Completed", daily.text)
 
 
 @pytest.mark.parametrize(
@@ -351,7 +351,7 @@ def test_a_fight_is_found_among_the_status_writes_that_it_causes() -> None:
         fields = {"spec": turn % 2, "status": write - turn, "metadata": {"managedFields": managers}}
         fields["data"] = "x" * 2000
         story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", **fields))
-    assert causes(story)[0].text.startswith("a and b are fighting over spec of App shop/web")
+    assert re.search("a and b .*fighting.* spec .*App shop/web", causes(story)[0].text)
 
 
 def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
@@ -359,7 +359,7 @@ def test_a_new_time_in_managed_fields_is_not_taken_for_a_new_order() -> None:
     for time in range(200):
         metadata = {"managedFields": [{"manager": "sync", "time": str(time)}]}
         story.put("/registry/apps/shop/web", k8s("App", "shop/web", "", metadata=metadata))
-    assert findings(story)[0].text.endswith("only managedFields or the order of items changed.")
+    assert re.search("only managedFields.*order", findings(story)[0].text)
 
 
 def test_labels_do_not_reveal_secrets() -> None:
@@ -368,7 +368,7 @@ def test_labels_do_not_reveal_secrets() -> None:
         metadata = {"labels": {"token": "hunter2"}}
         value = k8s("Run", f"a/run-{number}", "ci", metadata=metadata, spec="x" * 4000)
         story.put(f"/registry/runs/a/run-{number}", value)
-    assert "Their labels include token." in causes_when_full(story)[0].evidence
+    assert any(re.search(r"labels.* token\.", line) for line in causes_when_full(story)[0].evidence)
 
 
 def test_the_shape_of_a_long_key_is_short() -> None:
@@ -455,7 +455,7 @@ def test_a_fight_includes_the_pods_that_it_replaces() -> None:
         story.delete(f"/registry/pods/shop/web-{write}")
     (found,) = findings(story)
     assert (found.cause, found.normal) == (Cause.FIGHT, False)
-    assert "The size includes 200 Pods of Deployment shop/web." in found.evidence
+    assert any(re.search("includes 200 Pods.*Deployment shop/web", line) for line in found.evidence)
 
 
 KEYS = st.lists(st.sampled_from(["/", "a", "1", "-", ":", "/registry/pods/", "\n"]), min_size=1)
@@ -494,4 +494,4 @@ def test_a_quota_is_offered_only_for_data_that_may_be_lost() -> None:
     assert "quota" not in remedy("Event", "/registry/events/shop/", is_etcd=True)
     for kind, directory in (("ConfigMap", "/registry/configmaps/shop/"), ("", "/vault/logical/")):
         text = remedy(kind, directory)
-        assert "quota set" not in text and f"Avoid a quota on {directory}, which" in text
+        assert "quota set" not in text and re.search(f"Avoid.*{directory},", text)

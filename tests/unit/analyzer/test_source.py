@@ -92,7 +92,7 @@ def test_two_processes_give_the_same_report_as_one(
 
 def test_a_damaged_etcd_row_is_reported(tmp_path: Path) -> None:
     with (
-        pytest.raises(SourceError, match="the record of revision 1 is damaged"),
+        pytest.raises(SourceError, match=r"revision 1 .*damaged"),
         open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x05v"))) as source,
     ):
         list(source.changes())

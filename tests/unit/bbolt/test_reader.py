@@ -48,7 +48,7 @@ def test_an_etcd_file() -> None:
 def test_the_other_meta_page_is_used_when_one_is_damaged() -> None:
     data = written()
     assert rows(changed(data, 40, b"x")) == rows(changed(data, PAGE + 40, b"x")) == ROWS
-    with pytest.raises(DamagedFile, match="page 0: neither of the two meta pages is valid"):
+    with pytest.raises(DamagedFile, match=r"page 0: .*meta pages"):
         BboltFile(changed(changed(data, 40, b"x"), PAGE + 40, b"x"))
 
 

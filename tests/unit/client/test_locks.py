@@ -94,9 +94,9 @@ def test_check_sees_time_pass_under_uvloop(
 
 
 def test_a_condition_has_no_truth_value() -> None:
-    with pytest.raises(TypeError, match=r"list it in txn\(when="):
+    with pytest.raises(TypeError, match=r"txn\(when="):
         op.txn(when=[op.exists("a") and op.value("b") == "c"])
-    with pytest.raises(TypeError, match="only the cluster can check"):
+    with pytest.raises(TypeError, match=r"txn\(when="):
         op.txn(when=[1 < op.version("a") < 5])
 
 

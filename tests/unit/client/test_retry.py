@@ -245,7 +245,7 @@ async def test_mistakes_are_caught_before_sending(kv: Client, server: StubServer
         await kv.call(rpcs.PUT, op.get("a"))
     with pytest.raises(client.Rejected, match="invalid RangeRequest"):
         await kv.get("a", revision=2**63)
-    with pytest.raises(TypeError, match="str or bytes, not int"):
+    with pytest.raises(TypeError, match=r"bytes.*\bint\b"):
         await kv.put("a", 1)
     with pytest.raises(TypeError, match="is not a condition"):
         await kv.txn(when=[True])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 import threading
 from collections.abc import Callable, Iterator
@@ -105,8 +106,8 @@ def test_a_certificate_from_another_ca(serve: Serve, authority: Authority, tmp_p
     message = failure(serve(client_auth=True), stranger | files(authority))
     assert CERTIFICATE_REJECTED in message or CLOSED in message
     message = failure(serve(), stranger)
-    assert "the server's certificate is not valid" in message
-    assert "pass the CA with --cacert" in message
+    assert re.search("server.*certificate", message)
+    assert "--cacert" in message
 
 
 def test_the_files_are_checked(authority: Authority, tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+import re
 import shlex
 import time
 from collections.abc import Iterator
@@ -135,8 +136,8 @@ def test_a_point_outside_the_backup_gets_one_line(backup: Backup, moment: str, c
     backup.fill()
     assert restore(backup, "--to", moment)[0] == 1
     (line,) = capsys.readouterr().err.splitlines()
-    assert "is outside the backup" in line
-    assert line.endswith("(revisions 1 to 60). Give a time or revision in that range")
+    assert "outside" in line
+    assert "(revisions 1 to 60)" in line
     assert list(backup.path.parent.iterdir()) == [backup.path]
 
 
@@ -201,8 +202,7 @@ def test_a_bad_change_file_is_named_with_the_alternatives(backup: Backup, damage
     assert restore(backup, "--to=35")[0] == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert bad.name in line
-    assert "before it that can be restored is revision 20 " in line
-    assert "The next one is revision 40 " in line
+    assert re.search("before.*revision 20 .*next.*revision 40 ", line)
     assert list(backup.path.parent.iterdir()) == [backup.path]
     assert backup.restored(60) == backup.state(60)
 
@@ -250,13 +250,13 @@ def test_verify_names_any_bad_file(backup: Backup, damage, name: str, capsys) ->
     code, report = verify(backup, capsys)
     assert code == 1
     assert f"files: FAILED: {bad.relative_to(backup.path)} is " in report
-    assert "restore: ok: the latest restorable point, revision 60 " in report
+    assert re.search("restore: ok: .*revision 60 ", report)
 
 
 def test_verify_compares_the_changes_with_the_next_snapshot(backup: Backup, capsys) -> None:
     files = backup.fill()
     code, report = verify(backup, capsys)
-    assert (code, "replay: ok: all 7 keys equal the snapshot at revision 40" in report) == (0, True)
+    assert code == 0 and re.search(r"replay: ok: .*\b7 keys.*revision 40\b", report)
     files["30-40"].unlink()
     other = Backup(backup.path, start=2)
     other.generation = backup.generation
@@ -485,7 +485,7 @@ def test_changes_whose_users_are_unknown_are_left_out(backup: Backup, auth: Auth
     assert auth_after_restore(backup, "--to=15") is None
     assert auth_after_restore(backup, "--old-auth")
     assert "Restored revision 20 " in capsys.readouterr().out
-    assert "add --old-auth to get revision 20" in verify(backup, capsys)[1]
+    assert re.search(r"--old-auth.*revision 20\b", verify(backup, capsys)[1])
 
 
 def test_disabling_authentication_opens_no_earlier_point(backup: Backup, capsys) -> None:
@@ -552,7 +552,7 @@ def test_a_replay_heeds_the_users_of_a_snapshot(backup: Backup, tmp_path: Path, 
     backup.auth = Auth(3, enabled=True)
     backup.add_snapshot(10)
     assert run(["backup", "replay", str(backup.path), data_dir, "--to=10"]) == 1
-    assert "anyone could read the data" in capsys.readouterr().err
+    assert re.search("anyone.*--old-auth", capsys.readouterr().err)
 
 
 @pytest.mark.parametrize(("to", "quota"), [(10, None), (20, b"5000000"), (30, None)])

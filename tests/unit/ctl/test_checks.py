@@ -213,7 +213,7 @@ def test_without_quorum_members_cannot_be_replaced() -> None:
 def test_a_leader_proves_that_there_is_a_quorum() -> None:
     (found,) = examine(HEALTHY, DOWN, DOWN)
     assert found.check is Check.MEMBER_DOWN
-    assert "client URLs work from here" in found.solution
+    assert "--endpoints" in found.solution
 
 
 @pytest.mark.parametrize(

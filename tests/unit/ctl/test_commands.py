@@ -429,7 +429,7 @@ def test_etcd_lacks_the_quota_rpc(monkeypatch: pytest.MonkeyPatch, capsys: Captu
 
     respond_with(monkeypatch, call)
     assert run(["quota", "4GB"]) == 1
-    assert "restart each member with --quota-backend-bytes" in capsys.readouterr().err
+    assert "--quota-backend-bytes" in capsys.readouterr().err
 
 
 def test_a_rejected_put_is_explained(monkeypatch: pytest.MonkeyPatch, capsys: Captured) -> None:

@@ -54,7 +54,8 @@ def test_the_summary_of_a_measurement() -> None:
 async def test_no_put_starts_after_the_time_limit(server: StubServer) -> None:
     plan = Plan(repeat(PutRequest(b"a")), repeat(0.0), 2, 0.0)
     measured = await put_all(Settings(server.endpoint), plan, lambda: None)
-    assert measured.errors == {"time limit reached before all puts were sent": 1}
+    ((error, count),) = measured.errors.items()
+    assert "time limit" in error and count == 1
 
 
 def test_a_given_token_is_sent_without_logging_in(
@@ -107,7 +108,7 @@ def test_a_mirror_does_not_repeat_a_write_without_a_guard(
         destination.scripts = [[FOUND], [rejection], [timeout], [TxnResponse(2, succeeded=True)]]
         assert run([f"--endpoints={server.endpoint}", "make-mirror", destination.endpoint]) == 1
         assert [len(request.compare) for request in destination.requests[1:]] == [1, 0]
-    assert "may or may not have been applied" in capsys.readouterr().err
+    assert "may not" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

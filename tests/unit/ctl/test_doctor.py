@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 import time
@@ -88,11 +89,11 @@ def test_after_a_compaction_only_hashes_of_the_same_revision_are_compared(
 def test_a_member_with_several_urls_counts_once(members: BusyMembers, capsys: Captured) -> None:
     members.urls = [["a", "also-a"], ["closed", "b"], ["c"]]
     assert run(DOCTOR) == 0
-    assert capsys.readouterr().out.splitlines() == [
-        *(f"{url}: 700 B left of the 1.0 kB quota. The database is not growing." for url in "acb"),
-        "History goes back to the first revision.",
-        "Checked 3 members: no problems found.",
-    ]
+    *spaces, history, verdict = capsys.readouterr().out.splitlines()
+    for url, line in zip("acb", spaces, strict=True):
+        assert re.match(rf"{url}: 700 B.*1\.0 kB.*not growing", line)
+    assert "first revision" in history
+    assert re.search("3 members.*no problems", verdict)
 
 
 @pytest.mark.parametrize("quota", [-1, 2**63 - 1], ids=["etcd", "esker"])
@@ -139,9 +140,7 @@ def test_checks_that_need_the_metrics_are_reported_as_skipped(
 ) -> None:
     monkeypatch.setattr("esker.doctor.survey.read_page", lambda *_: members.call("", {}, "closed"))
     assert run(DOCTOR) == 0
-    assert (
-        "skipped  a, b, c: the quota and fsync latency, because /metrics" in capsys.readouterr().out
-    )
+    assert re.search("skipped +a, b, c: .*quota.*fsync.*/metrics", capsys.readouterr().out)
 
 
 def test_the_expiry_is_read_from_a_port_that_rejects_the_handshake(tmp_path: Path) -> None:

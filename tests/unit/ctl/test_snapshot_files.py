@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -53,7 +54,7 @@ def test_the_bump(tmp_path: Path, flags: list[str], bump: int) -> None:
 
 def test_a_snapshot_needs_no_conversion(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["snapshot", "convert", str(unpack("lock-3.6", tmp_path)), f"{tmp_path}/new"]) == 1
-    assert "is already in etcd's format" in capsys.readouterr().err
+    assert re.search("already.*format", capsys.readouterr().err)
     assert not (tmp_path / "new").exists()
 
 
@@ -126,6 +127,6 @@ def test_a_truncated_backup_gets_one_line(
     for command in COMMANDS:
         assert run(command.split()) == 1
         out, err = capsys.readouterr()
-        assert err.startswith(f"Error: cut.db is truncated: the file ends after {size} bytes, ")
+        assert re.match(rf"Error: cut\.db .*truncated.* {size} bytes", err)
         assert (out, err.count("\n")) == ("", 1)
         assert [path.name for path in tmp_path.iterdir()] == ["cut.db"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -123,4 +124,4 @@ def test_a_history_that_a_member_would_reject_fails_in_etcds_format_too(tmp_path
         database.add_bucket(b"key", rows)
         database.finish()
     (verdict,) = verify_backup(str(tmp_path / "twice.db"))
-    assert not verdict.intact and "does not continue its history" in verdict.detail
+    assert not verdict.intact and re.search(r"row \d+\.\d+ .*history", verdict.detail)

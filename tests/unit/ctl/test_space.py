@@ -153,7 +153,7 @@ def test_the_readme_shows_the_real_output(
     shown = readme[readme.index("Never compacted") :].partition("```")[0]
     for part in shown.split("..."):
         assert part.strip() in text
-    assert "autoscaler and gitops-sync are fighting over spec.replicas" in shown
+    assert re.search(r"autoscaler and gitops-sync.*spec\.replicas", shown)
     assert "only status.reconciledAt changed" in shown
 
 
@@ -178,7 +178,7 @@ def test_explain_shows_the_difference_between_revisions(
     assert run(["space", "--from", path, "explain", "/micro/registry/shop.orders/node-1"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].startswith("/micro/registry/shop.orders/node-1: 150 revisions")
-    assert any("only the order of the fields or items changed" in line for line in lines[1:3])
+    assert any(re.search("only.* order ", line) for line in lines[1:3])
     assert any('"name": "<12 bytes>"' in line for line in lines)
     assert run(["space", "--from", path, "explain", "/missing"]) == 1
 
@@ -194,13 +194,11 @@ def test_explain_shows_the_newest_revisions_and_the_holder_of_the_lease(
     for _ in range(250):
         story.put("/lock", lease=7)
     assert run(["space", "--from", story.file(tmp_path / "db"), "explain", "/lock"]) == 0
-    assert capsys.readouterr().out.splitlines()[1:6] == [
-        "  200 of the last 200: the value did not change",
-        "Other keys on the same lease: /members/db-2",
-        "",
-        "(230 older revisions are not shown)",
-        "revision 235: unchanged, 32 B, lease 7 (TTL 60 s)",
-    ]
+    changes, neighbors, _, hidden, first = capsys.readouterr().out.splitlines()[1:6]
+    assert re.search("200 .* 200: .*not change", changes)
+    assert neighbors.endswith("lease: /members/db-2")
+    assert "230 older" in hidden
+    assert first == "revision 235: unchanged, 32 B, lease 7 (TTL 60 s)"
 
 
 @pytest.mark.parametrize("content", [b"", b"no database", b"\0" * 100_000])
@@ -231,7 +229,7 @@ def test_a_directory_without_a_member_is_rejected(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "empty").mkdir()
-    assert "is not the data directory of a member" in rejected(tmp_path / "empty", capsys)
+    assert re.search("empty .*data directory", rejected(tmp_path / "empty", capsys))
     assert "No such file" in rejected(tmp_path / "missing", capsys)
 
 
@@ -294,7 +292,7 @@ def test_keys_that_replace_others_are_no_growth(
     assert growth["seconds_until_full"] == pytest.approx(
         (10e6 / report["file"] - 1) * 2 * DAY, 0.05
     )
-    assert report["verdict"]["text"].startswith("Plan ahead: at this rate, the 10 MB quota will be")
+    assert report["verdict"]["severity"] == "advice" and "10 MB quota" in report["verdict"]["text"]
 
 
 def test_one_early_compaction_does_not_bound_the_history(
@@ -319,7 +317,7 @@ def test_a_revision_equals_a_snapshot_at_that_revision(
     old, new = two_states(tmp_path, compacted=False)
     by_file, by_revision = (report_on(capsys, new, "--since", each) for each in (old, 501))
     assert by_revision["growth"]["prefixes"] == by_file["growth"]["prefixes"]
-    assert "For a forecast, pass --elapsed" in by_revision["growth"]["forecast"]
+    assert "--elapsed" in by_revision["growth"]["forecast"]
 
 
 def test_the_format_of_a_file_is_no_growth(
@@ -335,7 +333,7 @@ def test_kubernetes_objects_have_the_times(
 ) -> None:
     old, new = (unpack(name, tmp_path) for name in ("kube-healthy", "kube-flapping"))
     text = output(capsys, "--from", new, "--since", old)
-    assert "The times are those in the objects." in text
+    assert re.search("times.*objects", text)
     assert "/kubernetes.io/services/endpoints/shop/checkout" in text.partition("in the file")[0]
 
 

@@ -152,7 +152,7 @@ async def test_a_truncated_file_is_rejected(converted: bool, tmp_path: Path) -> 
 def test_a_port_in_use(capsys: pytest.CaptureFixture[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert run(["ui", "--port", str(taken.getsockname()[1])]) == 1
-    assert "address already in use. Choose another with --port" in capsys.readouterr().err
+    assert re.search("in use.*--port", capsys.readouterr().err)
 
 
 def test_the_page_embeds_only_the_report(

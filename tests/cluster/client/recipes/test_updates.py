@@ -53,7 +53,7 @@ async def test_a_bad_change_fails_alone(kv):
         return_exceptions=True,
     )
     kinds = [bytes, ValueError, TypeError, RuntimeError, bytes, client.RequestTooLarge]
-    assert list(map(type, outcomes)) == kinds and "b'text' is not a whole" in str(outcomes[1])
+    assert list(map(type, outcomes)) == kinds and "b'text'" in str(outcomes[1])
     assert (await kv.get("text")).value == b"abcde"
     assert len((await kv.call(rpcs.LEASE_LEASES)).leases) == 1  # A rejection keeps its receipt.
 

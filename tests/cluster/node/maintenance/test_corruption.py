@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import pytest
@@ -125,5 +126,5 @@ def test_a_member_that_diverges_at_startup_does_not_serve(new_cluster: NewCluste
     assert "initial corruption check passed" in bad.log()
     assert bad.stop() == 0
     alter_a_value(bad.data_dir)
-    assert "this member's data at revision" in fatal_error(bad)
+    assert re.search(r"revision \d+.*hash \d+", fatal_error(bad))
     assert cluster.wait_leader().client.put(b"the others", b"continue")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import resource
 import shutil
 import socket
@@ -131,9 +132,10 @@ def test_the_wal_does_not_fill_its_volume(new_cluster: NewCluster) -> None:
 def test_a_member_exits_when_its_data_is_deleted(new_cluster: NewCluster, pattern: str) -> None:
     member = new_cluster(1).start()[0]
     member.client.put(b"key", b"value")
-    next(member.data_dir.glob(pattern)).unlink()
+    deleted = next(member.data_dir.glob(pattern))
+    deleted.unlink()
     assert member.wait_exit(30) == 1
-    assert "was deleted or replaced while the member was running" in member.log()
+    assert re.search(f"{deleted.name}.*deleted", member.log())
 
 
 def test_a_wiped_lone_member_founds_no_empty_cluster(new_cluster: NewCluster) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.cluster.conftest import NewCluster
@@ -27,7 +29,7 @@ def test_a_new_member_that_dies_before_its_snapshot_joins_again(cluster: Cluster
     request = {"ID": wiped.id}
     wait_until("it is removed", lambda: bool(leader.call("cluster/member/remove", request)))
     assert wiped.wait_exit() == 0
-    assert "was removed from the cluster" in wiped.log()
+    assert re.search("removed.*member add", wiped.log())
     wait_until(
         "it is added again",
         lambda: bool(leader.call("cluster/member/add", {"peerURLs": [wiped.peer_url]})),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -67,7 +68,7 @@ def test_usage_survives_crashes_a_snapshot_and_a_restore(
     leader, lagging = cluster.wait_leader(), cluster.followers()[0]
     lagging.kill()
     fill(leader.client)
-    assert "rejecting writes under the prefix '/events/'" in leader.log()
+    assert re.search("rejecting.*'/events/'", leader.log())
     assert leader.client.metrics()['esker_prefix_quota_rejected_total{prefix="/events/"}'] == 1
     markers = "etcd_snap_fsync_duration_seconds_count"
     wait_until(

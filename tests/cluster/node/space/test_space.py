@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -189,7 +190,7 @@ def test_a_rejected_write_says_what_fills_the_database(new_cluster) -> None:
     wait_until("the database is analysed", lambda: "largest_prefix" in facts())
     found = facts()
     assert found["largest_prefix"] == "churn/"
-    assert "is history that was never compacted: run `eskerctl space recover`" in found["verdict"]
+    assert re.search("never compacted.*`eskerctl space recover`", found["verdict"])
     assert int(found["quota"]) == QUOTA_BYTES
     assert int(found["reclaimable"]) > QUOTA_BYTES // 2
     assert cluster[0].log().count("NOSPACE alarm blocks writes") == 1

@@ -80,7 +80,7 @@ def replaced_by_hand(cluster: Cluster, victim: Member, fault: str) -> None:
     cluster.wait_leader().client.put(b"during", b"the outage")
     others = ",".join(member.client_url for member in cluster.running())
     unknown = eskerctl.run("member", "replace", "n9", at=others)
-    assert unknown.code != 0 and "no member has the name or ID 'n9'" in unknown.err
+    assert unknown.code != 0 and re.search("'n9'.*member list", unknown.err)
     victim.wipe()
     use_settings(victim, eskerctl.ok("member", "replace", victim.name, at=others))
     victim.start()

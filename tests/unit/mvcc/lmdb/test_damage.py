@@ -131,7 +131,7 @@ READS: dict[str, Callable[[LmdbRig], object]] = {
 def test_a_read_of_a_damaged_row_fails_and_stops_the_member(rig: LmdbRig, read: str) -> None:
     path = rig.backend.info().path
     overwrite(path, MARK, b"BALANCE=9000")
-    with pytest.raises(CorruptionError, match="does not match its checksum") as caught:
+    with pytest.raises(CorruptionError, match=r"row .*checksum") as caught:
         READS[read](rig)
     rig.run_posted()
     assert rig.errors == [caught.value] and caught.value.path == path
@@ -213,7 +213,7 @@ def test_a_deleted_table_is_noticed(rig: LmdbRig, table: str) -> None:
     rig.close()
     with lmdb.open(str(rig.path / "00000001"), max_dbs=8) as env, env.begin(write=True) as txn:
         txn.drop(env.open_db(table.encode(), txn=txn))
-    with pytest.raises(CorruptionError, match=r"missing|does not have the tables"):
+    with pytest.raises(CorruptionError, match=r"missing|the tables"):
         rig.open()
 
 

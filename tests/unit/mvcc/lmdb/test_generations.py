@@ -64,7 +64,7 @@ def test_crash_before_the_first_current_starts_afresh(tmp_path: Path) -> None:
 def test_a_missing_current_never_loses_a_database(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "CURRENT").unlink()
-    with pytest.raises(CorruptionError, match="00000001 holds data up to index 7"):
+    with pytest.raises(CorruptionError, match=r"00000001.*index 7\b"):
         start(tmp_path)
     assert names(tmp_path) == {"00000001"}
 
@@ -81,7 +81,7 @@ def test_damaged_current_is_rejected(tmp_path: Path, text: str) -> None:
 def test_current_naming_a_missing_generation_is_rejected(tmp_path: Path) -> None:
     make(tmp_path, 7)
     (tmp_path / "CURRENT").write_text("00000002\n")
-    with pytest.raises(CorruptionError, match=r"00000002/data\.mdb is damaged: it is missing"):
+    with pytest.raises(CorruptionError, match=r"00000002/data\.mdb.*missing"):
         start(tmp_path)
     assert "00000001" in names(tmp_path)
 

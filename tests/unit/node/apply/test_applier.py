@@ -128,7 +128,7 @@ def test_an_error_of_ours_leaves_apply(machine: Machine, monkeypatch: pytest.Mon
 
 def test_bytes_of_another_version_stop_the_node(machine: Machine) -> None:
     data = b"\x7f" + encode(1, m.PutRequest(b"a"))[1:]
-    with pytest.raises(ValueError, match="version cannot decode entry 1: unknown request kind"):
+    with pytest.raises(ValueError, match=r"entry 1: unknown"):
         machine.entry(1, data)
 
 

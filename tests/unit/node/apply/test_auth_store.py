@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from unittest.mock import Mock
 
 import pytest
@@ -167,7 +168,7 @@ def test_no_grant_gives_a_user_too_many_permissions(
     ):
         error = machine.apply(request, CLUSTER)
         assert error_type(error) is errors.InvalidArgument
-        assert "user alice would have 3 permissions, but the limit is 2" in str(error)
+        assert re.search(r"alice.* 3 .* 2\b", str(error))
     assert machine.auth.revision == revision
     machine.check()
     done(

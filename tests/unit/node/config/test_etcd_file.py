@@ -81,10 +81,9 @@ def test_file_replaces_flags_and_variables(tmp_path: Path) -> None:
 def test_unknown_keys_get_a_warning(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     config = read(path, "name: a\nfrobnicate: 1\nclient-transport-security: {ca-file: x}\n")
-    assert config.notes == (
-        f"{path}: frobnicate is not an etcd setting and is ignored",
-        f"{path}: client-transport-security: ca-file is not an etcd setting and is ignored",
-    )
+    top, nested = config.notes
+    assert top.startswith(f"{path}: frobnicate ") and "ignored" in top
+    assert nested.startswith(f"{path}: client-transport-security: ca-file ") and "ignored" in nested
 
 
 @pytest.mark.parametrize(

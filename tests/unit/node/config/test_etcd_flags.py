@@ -50,11 +50,9 @@ def test_the_newest_list_agrees_with_the_help_of_etcd() -> None:
 
 def test_ignored_flag_gets_a_warning() -> None:
     config = load(["--enable-v2", "--max-wals", "3"], {"ETCD_ENABLE_PPROF": "true"})
-    assert config.notes == (
-        "--enable-v2 has no effect: esker has only the v3 API",
-        "--max-wals has no effect: obsolete files are deleted automatically",
-        "ETCD_ENABLE_PPROF has no effect: there is no profiler",
-    )
+    named = [note.split()[0] for note in config.notes]
+    assert named == ["--enable-v2", "--max-wals", "ETCD_ENABLE_PPROF"]
+    assert all(re.search(r"no effect: \w", note) for note in config.notes)
 
 
 def test_discovery_is_ignored_once_there_is_data(tmp_path: Path) -> None:

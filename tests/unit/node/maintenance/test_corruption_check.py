@@ -156,7 +156,7 @@ async def test_initial_check_fails_on_any_mismatch() -> None:
     await check_of(cluster).check_at_start()
     cluster = FakeCluster()
     cluster.replies[B] = HashReply(6, 10, 20, 10)
-    with pytest.raises(CorruptMember, match="at revision 20 differs from that of 2"):
+    with pytest.raises(CorruptMember, match=r"revision 20 .* 2 \(hash"):
         await check_of(cluster).check_at_start()
 
 

@@ -143,7 +143,7 @@ async def test_a_damaged_row_is_not_sent_and_stops_the_member(rig: Rig) -> None:
         await rig.download()
         file.seek(file.read().index(VALUE))
         file.write(b"A")
-    with pytest.raises(CopyFailed, match="does not match its checksum"):
+    with pytest.raises(CopyFailed, match=r"row .*checksum"):
         await rig.download()
     await until(lambda: rig.fatal)
     assert [type(error) for error in rig.fatal] == [CorruptionError]

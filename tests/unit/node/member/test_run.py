@@ -85,7 +85,7 @@ async def test_a_wrong_peer_address_leaves_no_data(tmp_path: Path) -> None:
         "--initial-cluster=default=http://203.0.113.1:1",
     ]
     wrong = [*settings(tmp_path, listen_peer_urls="http://203.0.113.1:1"), *flags]
-    with pytest.raises(OSError, match=r"cannot listen for peers on 203\.0\.113\.1:1"):
+    with pytest.raises(OSError, match=r"peers.*203\.0\.113\.1:1"):
         await start(wrong, Shutdown())
     assert os.listdir(tmp_path) == []
 

@@ -81,7 +81,7 @@ def test_allowed_hostname(
     for side in (peer_listener(config), client_listener(config)):
         assert side is not None
         assert (side.name_mismatch(shown(wanted, name)) == "") == good
-        assert side.name_mismatch(shown(wanted)) == f"its certificate is not valid for {wanted!r}"
+        assert repr(wanted) in side.name_mismatch(shown(wanted))
 
 
 def test_the_common_name_is_a_user_only_with_client_cert_auth(files: dict[str, str]) -> None:

@@ -5,6 +5,7 @@ use the transport between members as that protocol.
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import ssl
 import threading
@@ -125,7 +126,7 @@ def test_a_certificate_with_a_disallowed_name(
         assert side is not None and other is not None
         caplog.clear()
         run(no_connection, TlsSockets(side, other), TlsSockets(side, other))
-        assert "the common name of its certificate is 'member', not 'somebody'" in caplog.text
+        assert re.search("common name.*'member'.*'somebody'", caplog.text)
 
 
 def dialing_as(authority: Authority, *, address: str, host: str = "", **more: Any) -> NodeConfig:
@@ -140,7 +141,7 @@ def test_a_certificate_for_another_address(
     """As in etcd, an allowed name does not make up for that."""
     config = dialing_as(ours, address="127.0.0.99", peer_cert_allowed_cn=("dialer", "member"))
     run(no_connection, peer_sockets(config), peer_sockets(config))
-    assert "rejected 127.0.0.1: its certificate is for 127.0.0.99" in caplog.text
+    assert re.search(r"rejected 127\.0\.0\.1: .*127\.0\.0\.99", caplog.text)
     run(exchange, peer_sockets(replace(config, peer_skip_client_san_verification=True)))
 
 
@@ -272,7 +273,7 @@ async def without_certificates() -> None:
 
 def test_https_needs_certificates(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     run(without_certificates)
-    assert "requires TLS, but this member has no certificate" in caplog.text
+    assert re.search("TLS.*no certificate", caplog.text)
 
 
 async def plain_connection(sockets: Sockets) -> None:
@@ -286,8 +287,8 @@ def test_both_sides_log_why_a_plaintext_connection_is_rejected(
     run: Run, ours: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     run(plain_connection, peer_sockets(config_of(ours)))
-    assert "responded with HTTP; it may require TLS" in caplog.text
-    assert "127.0.0.1 sent plaintext to a TLS port" in caplog.text
+    assert re.search("HTTP.*TLS", caplog.text)
+    assert re.search(r"127\.0\.0\.1 .*plaintext", caplog.text)
 
 
 # -- connections that do not finish their handshake

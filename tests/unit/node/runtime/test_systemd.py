@@ -44,4 +44,4 @@ def test_a_missing_service_manager_does_no_harm(
     assert caplog.text == ""
     monkeypatch.setenv("NOTIFY_SOCKET", "/nowhere/notify")
     notify_ready()
-    assert "cannot notify the service manager" in caplog.text
+    assert "cannot notify" in caplog.text

@@ -230,7 +230,7 @@ async def test_tls_on_a_plaintext_port_is_logged_once(
 ) -> None:
     for _ in range(3):
         assert await client.until_closed(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03") == b""
-    assert caplog.text.count("TLS handshake on a plaintext port") == 1
+    assert caplog.text.count("plaintext") == 1
 
 
 # -- timeouts

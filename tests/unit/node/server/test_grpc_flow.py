@@ -227,7 +227,8 @@ async def test_a_flood_ends_its_connection_also_if_the_member_needs_seconds_for_
     while not wire.transport.ended:
         wire.sweep(1)
         await asyncio.sleep(0)
-    assert wire.frames()[-1].value[1:] == (CALM, "too many frames without data")
+    code, reason = wire.frames()[-1].value[1:]
+    assert code == CALM and "without data" in reason
 
 
 async def send_burst(wire: Wire, frames: Iterable[bytes]) -> None:

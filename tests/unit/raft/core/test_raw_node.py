@@ -78,7 +78,7 @@ def test_an_acknowledgement_past_the_end_is_rejected() -> None:
 def test_a_commit_past_the_last_index_stops_the_member() -> None:
     """This member has acknowledged these entries, and then lost them from its log."""
     core = Core(terms=(1,))
-    with pytest.raises(EntriesLost, match="its log now ends at 1"):
+    with pytest.raises(EntriesLost, match=r"entry 2\b.* 1$"):
         core.step(MessageType.HEARTBEAT, 2, 1, commit=2, log_term=1)
 
 

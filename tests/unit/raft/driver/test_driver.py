@@ -328,7 +328,7 @@ async def test_stop_does_not_wait_for_a_dead_disk(
 @pytest.mark.parametrize("applied", [4, 8])
 async def test_machine_without_its_entries_is_rejected(applied: int) -> None:
     state = WalState(b"", HardState(1, 0, 7), Snapshot(5, 1), [line(6), line(7)])
-    with pytest.raises(ValueError, match=f"index {applied}, but the log has 5 to 7"):
+    with pytest.raises(ValueError, match=f"index {applied},.* 5 to 7"):
         RaftDriver(
             DriverConfig(core=Config(id=1, jitter=lambda n: 0)),
             state=state,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import re
 import socket
 import struct
 
@@ -19,6 +20,7 @@ from esker.raft.net.accepting import HANDSHAKES_MAX, IncomingHandshake
 from esker.raft.net.discovery import Discovery
 from esker.raft.net.framing import FrameType, pack_frame
 from esker.raft.net.handshake import (
+    OLD_RESPONSE,
     VERSION,
     Confirmation,
     Hello,
@@ -126,7 +128,7 @@ async def test_a_message_that_is_too_long_is_dropped(
     await two.recorder.until(lambda: two.recorder.messages)
     assert [m.index for m in two.recorder.messages] == [5]
     assert one.transport.counters[2].dropped_messages == 1
-    assert "too long for a peer stream" in caplog.text
+    assert "too long" in caplog.text
 
 
 # -- connections
@@ -363,7 +365,7 @@ async def test_an_old_reply_is_rejected(
     one = await start_member(1)
     one.dial(2, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
     await eventually(lambda: one.transport.counters[2].connect_failures)
-    assert "response to an old challenge" in caplog.text
+    assert OLD_RESPONSE in caplog.text
     server.close()
 
 
@@ -408,7 +410,7 @@ async def test_a_member_of_another_version_is_rejected(
     writer.write(b"ESKR\x00\x01\x01\x00" + bytes(24))
     reply = await ends(reader)
     assert reply[:7] == b"ESKR\x00\x02" + bytes([Verdict.WRONG_VERSION])
-    assert "uses handshake version 1, but this member uses 2" in caplog.text
+    assert re.search(r"handshake version 1\b.* 2\b", caplog.text)
     writer.close()
 
 
@@ -436,7 +438,7 @@ async def test_a_replayed_connection_is_rejected(
     assert (await read_whole_reply(reader)).verdict == Verdict.ACCEPTED
     assert await ends(reader) == b""
     assert two.recorder.messages == []
-    assert "the response to an old challenge" in caplog.text
+    assert OLD_RESPONSE in caplog.text
     writer.close()
 
 

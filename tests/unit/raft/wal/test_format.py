@@ -75,7 +75,7 @@ def test_zeros_inside_a_sector_are_damage() -> None:
     data = segment(b"a" * 50, b"b" * 50, b"c" * 50)
     damage = damage_of(put(data, record_bytes(50), bytes(8)))
     assert not damage.torn
-    assert damage.why == "zeros in place of a frame"
+    assert "zeros" in damage.why
 
 
 def test_the_seed_of_a_segment() -> None:

@@ -221,7 +221,7 @@ def test_a_commit_beyond_the_log_is_rejected(disk: FaultyDisk) -> None:
     wal = create(disk)
     wal.append(HardState(1, 1, 7), entries(1, 6), None, sync=True)
     wal.close()
-    with pytest.raises(CorruptWal, match="commit 7 beyond the last entry 6"):
+    with pytest.raises(CorruptWal, match=r"commit 7 .*entry 6"):
         reopen(disk)
 
 
@@ -321,7 +321,7 @@ def test_a_newer_format_is_not_damage(disk: FaultyDisk, monkeypatch: pytest.Monk
     with monkeypatch.context() as newer_release:
         newer_release.setattr("esker.raft.wal.format.FORMAT_VERSION", 2)
         create(disk).close()
-    with pytest.raises(NewerWal, match="has format version 2, but this release reads only up to 1"):
+    with pytest.raises(NewerWal, match=r"version 2\b.* 1\b"):
         reopen(disk)
 
 

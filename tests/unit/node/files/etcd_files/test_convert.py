@@ -98,5 +98,5 @@ def test_a_name_that_is_too_long(bucket: bytes, kind: str, tmp_path: Path) -> No
         to_esker(file.name, str(tmp_path / str(length)), no_progress)
 
     convert(255)
-    with pytest.raises(ConversionError, match=f"the {kind} 'a+'.* has a name of 256 bytes"):
+    with pytest.raises(ConversionError, match=f"the {kind} 'a+'.* 256 bytes"):
         convert(256)

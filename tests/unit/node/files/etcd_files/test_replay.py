@@ -32,7 +32,7 @@ def test_a_write_that_etcd_has_rejected_too_is_dropped() -> None:
 def test_a_write_that_etcd_may_have_accepted_is_an_error() -> None:
     """etcd does not count the puts of a nested transaction against its quota."""
     nested = m.TxnRequest(success=[m.RequestOp(request_txn=PUT)])
-    with pytest.raises(ConversionError, match="entry 2 of the WAL, which etcd may have accepted"):
+    with pytest.raises(ConversionError, match=r"entry 2 .*NoSpace"):
         replay_without_space(writer(m.TxnRequest)(nested))
 
 
@@ -43,5 +43,5 @@ def test_an_entry_that_cannot_be_decoded_is_an_error() -> None:
 
 def test_a_name_that_is_too_long_is_an_error() -> None:
     data = field(ROLE_ADD_FIELD, field(1, b"a" * 256))
-    with pytest.raises(ConversionError, match=r"the role 'a+'.* has a name of 256 bytes"):
+    with pytest.raises(ConversionError, match=r"the role 'a+'.* 256 bytes"):
         replay(Machine().applier, [Entry(term=1, index=2, type=EntryType.NORMAL, data=data)])
