@@ -11,23 +11,26 @@ from pathlib import Path
 from typing import Any
 
 from tests.cluster.harness import ROOT
+from tests.scripts import script
 
-_SOURCE = """
-import sys, esker
 
-def serve(directory, flags):
-    global member, kv
-    member = esker.serve(directory, **flags).start()
-    kv = member.connect_blocking(retry_timeout=60)
-    return member.pid
+def _evaluating() -> None:
+    import sys
 
-print(None, flush=True)
-for line in sys.stdin:
-    try:
-        print(repr(eval(line)), flush=True)
-    except esker.ServeError as error:
-        print(repr({"refused": str(error)}), flush=True)
-"""
+    import esker
+
+    def serve(directory, flags):
+        global member, kv
+        member = esker.serve(directory, **flags).start()
+        kv = member.connect_blocking(retry_timeout=60)
+        return member.pid
+
+    print(None, flush=True)
+    for line in sys.stdin:
+        try:
+            print(repr(eval(line)), flush=True)
+        except esker.ServeError as error:
+            print(repr({"refused": str(error)}), flush=True)
 
 
 class Refused(Exception):
@@ -41,7 +44,7 @@ class Program:
         self, wrapper: Sequence[str] = (), python: str | Path = sys.executable, **variables: str
     ) -> None:
         self.process = subprocess.Popen(
-            [*wrapper, python, "-P", "-c", _SOURCE],
+            [*wrapper, python, "-P", "-c", script(_evaluating)],
             env={**os.environ, "PYTHONPATH": str(ROOT), **variables},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -23,23 +23,29 @@ from esker.client import rpcs
 from esker.process.embedded import EmbeddedMember
 from tests.cluster.harness import ROOT, free_port
 from tests.package.programs import is_running, status_of
+from tests.scripts import script
 from tests.waiting import wait_until
 
 Program = subprocess.Popen[str]
 
-PROGRAM = """
-import os, signal, sys, time, esker
 
-signal.signal(signal.SIGTERM, signal.default_int_handler)
-with esker.serve(sys.argv[1]) as member, member.connect_blocking(retry_timeout=0) as kv:
-    {inside}
-    try:
-        print(member.pid, flush=True)
-        sys.stdin.read()
-    except KeyboardInterrupt:
-        time.sleep(0.5)  # A member that had got the signal too would be gone by now.
-        kv.put("last", "words")
-"""
+def serving(inside: str) -> None:
+    import os  # noqa: F401
+    import signal
+    import sys
+    import time
+
+    import esker
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with esker.serve(sys.argv[1]) as member, member.connect_blocking(retry_timeout=0) as kv:
+        exec(inside)
+        try:
+            print(member.pid, flush=True)
+            sys.stdin.read()
+        except KeyboardInterrupt:
+            time.sleep(0.5)  # A member that had got the signal too would be gone by now.
+            kv.put("last", "words")
 
 
 @pytest.fixture
@@ -48,7 +54,7 @@ def program(tmp_path: Path) -> Iterator[Callable[..., Program]]:
     started: list[Program] = []
 
     def start(inside: str = "pass") -> Program:
-        command = [sys.executable, "-c", PROGRAM.format(inside=inside), str(tmp_path)]
+        command = [sys.executable, "-c", script(serving, inside), str(tmp_path)]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         started.append(subprocess.Popen(command, cwd=ROOT, text=True, process_group=0, **pipes))
         return started[-1]

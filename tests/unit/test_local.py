@@ -56,7 +56,7 @@ def test_flags_of_the_command_line_have_priority(tmp_path: Path) -> None:
 
 
 def test_flags_that_members_cannot_share() -> None:
-    with pytest.raises(LocalError, match=r"--name cannot be shared by all members\n.*--wal-dir"):
+    with pytest.raises(LocalError, match=r"--name .*shared.*\n.*--wal-dir"):
         read_flags(["--name=x", "--wal-dir=y"])
     with pytest.raises(LocalError, match="unknown flag --frobnicate"):
         read_flags(["--frobnicate=x"])

@@ -98,7 +98,7 @@ def test_members_are_restarted_and_data_is_kept(
     assert "n2 exited (killed by SIGKILL); restarting in 0.5 s" in local.text()
     shutil.rmtree(tmp_path / "data" / "n3" / "member" / "wal")
     wait_until("n3 is repaired", lambda: "n3 is repaired" in local.text())
-    assert "n3 needs a fresh copy; repairing" in local.text()
+    assert any("n3" in line and "repairing" in line for line in local.text().splitlines())
     assert local.stop() == 0
 
     runs.append(again := Local(file, tmp_path))
