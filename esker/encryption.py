@@ -19,6 +19,8 @@ from typing import IO, Any
 import pyrage
 import zstandard
 
+from esker.tool_error import ToolError
+
 VARIABLE = "ESKERCTL_KEY_FILE"
 """ETCDCTL_KEY_FILE does not count, because etcdctl's v2 API uses that for a TLS key."""
 NAME = "age1[a-z0-9]{8}"
@@ -30,7 +32,7 @@ _HEADS = b"age-encryption.org/", b"-----BEGIN AGE ENCRYPTED FILE-----"
 _TLS_KEY = re.compile(rb"-----BEGIN (?:RSA |EC |ENCRYPTED )?PRIVATE KEY-----")
 
 
-class EncryptionError(Exception):
+class EncryptionError(ToolError):
     """A key file is unusable, or its keys do not open a file. The message says what to do."""
 
 

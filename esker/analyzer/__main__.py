@@ -19,7 +19,7 @@ import msgspec
 from esker.analyzer.analysis import analyze
 from esker.analyzer.findings import Settings
 from esker.analyzer.report_json import json_of
-from esker.analyzer.source import SourceError
+from esker.tool_error import ToolError
 
 PAUSE_SECONDS = 0.002
 """How long to sleep after a batch of rows when the core is contended: 20 times the work per batch.
@@ -54,7 +54,7 @@ def main(path: str, prefix: str, settings: str = "{}") -> int:
     known = msgspec.json.decode(settings, type=Settings)
     try:
         report = analyze(path, bytes.fromhex(prefix), Pacer().advance, known)
-    except SourceError as error:
+    except ToolError as error:
         print(error, file=sys.stderr)
         return 1
     print(msgspec.json.encode(json_of(report)).decode(), flush=True)

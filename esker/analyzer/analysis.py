@@ -29,8 +29,9 @@ from esker.analyzer.history import ALL_CHECKSUMS, KEYS_MAX, Histories
 from esker.analyzer.prefixes import Keys
 from esker.analyzer.report import SpaceReport, make_report
 from esker.analyzer.samples import Samples, choose, collect
-from esker.analyzer.source import EtcdFile, Half, Source, SourceError, open_source
+from esker.analyzer.source import EtcdFile, Half, Source, open_source
 from esker.analyzer.summary import summarize
+from esker.tool_error import ToolError
 
 PARALLEL_BYTES_MIN = 128 << 20
 """Smaller files are read by one process: starting a worker and collecting its result takes 0.5 s.
@@ -51,7 +52,7 @@ def analyze(
 ) -> SpaceReport:
     """Analyze a file or data directory. The tree and top keys are restricted to `prefix`.
 
-    Raises SourceError if `path` is not a database or is corrupt.
+    Raises ToolError if `path` is not a database or is corrupt.
     """
     with _reading(path, progress) as reader:
         keys, facts = _count_all(reader, prefix)
@@ -156,7 +157,7 @@ def _merged(path: str, first: Counted, *later: Counted) -> Counted:
     histories, facts = first
     for newer, newer_facts in later:
         if 0 < newer.first < histories.last:
-            raise SourceError(f"{path} is damaged: its revisions are not in order")
+            raise ToolError(f"{path} is damaged: its revisions are not in order")
         histories.merge(newer)
         facts.used += newer_facts.used
         facts.first_revision = facts.first_revision or newer_facts.first_revision

@@ -76,7 +76,7 @@ def explain(name: str, path: str, progress: Progress, *, reveal: bool = False) -
     """Describe the uncompacted changes to a key in the database at `path`; None if there are none.
 
     `name` is the key itself, or its escaped form as a report shows it.
-    Contents are hidden unless `reveal` is set. Raises SourceError if `path` is not a database or is
+    Contents are hidden unless `reveal` is set. Raises ToolError if `path` is not a database or is
     corrupt.
     """
     key = _key_named(name, path, progress)

@@ -18,7 +18,7 @@ import lmdb
 import msgspec
 
 from esker.analyzer.changes import BadRow, Change, Row, esker_changes, etcd_changes, main_of
-from esker.analyzer.truncation import TruncatedFile, check_complete, digests, is_lmdb
+from esker.analyzer.truncation import check_complete, digests, is_lmdb
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
 from esker.encryption import is_encrypted
 from esker.mvcc.errors import CorruptionError, NewerFormat
@@ -27,6 +27,7 @@ from esker.mvcc.lmdb.pages import PageFile
 from esker.mvcc.schema import FINISHED_COMPACTED_REV, decode_int
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
+from esker.tool_error import ToolError
 
 ROWS_PER_READ = 100
 """Rows per batch. A small batch stays in the CPU cache until it is analyzed, and bounds memory when
@@ -42,10 +43,6 @@ _HEAD_BYTES = 512
 _ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 _READ: dict[str, Any] = {"readonly": True, "create": False, "max_dbs": 32}
 _MAIN = struct.Struct(">Q")
-
-
-class SourceError(Exception):
-    """A file is not a database or is corrupt. The message names the file and the reason."""
 
 
 class Half(Enum):
@@ -217,7 +214,7 @@ def _alarms(keys: Iterable[bytes]) -> list[str]:
 def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
     """Open a file or an esker member's data directory.
 
-    Raises SourceError if it is not a database, or if corruption is found inside the block.
+    Raises ToolError if it is not a database, or if corruption is found inside the block.
     """
     try:
         if os.path.isdir(path):
@@ -226,7 +223,7 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
             return
         if is_encrypted(path):
             command = f"age -d -i KEY_FILE {shlex.quote(path)} | zstd -d -o plain.db"
-            raise SourceError(f"{path} is encrypted. Decrypt it with `{command}`")
+            raise ToolError(f"{path} is encrypted. Decrypt it with `{command}`")
         check_complete(path)
         with open(path, "rb", buffering=0) as file:
             if is_bbolt(head := file.read(_HEAD_BYTES)):
@@ -237,18 +234,18 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
         with lmdb.open(path, _map_bytes(path), subdir=False, lock=False, **_READ) as environment:
             yield EskerFile(environment, half, ROWS_PER_READ)
     except OSError as error:
-        raise SourceError(f"{error.filename or path}: {error.strerror}") from error
-    except (TruncatedFile, NewerFormat) as error:
-        raise SourceError(str(error)) from error
+        raise ToolError(f"{error.filename or path}: {error.strerror}") from error
+    except NewerFormat as error:
+        raise ToolError(str(error)) from error
     except (BadRow, DamagedFile, CorruptionError, lmdb.CorruptedError) as error:
-        raise SourceError(f"{path} is damaged: {error}") from error
+        raise ToolError(f"{path} is damaged: {error}") from error
     except lmdb.InvalidError as error:
-        raise SourceError(
+        raise ToolError(
             f"{path} is neither an etcd nor an esker database."
             " If it is compressed, decompress it first"
         ) from error
     except lmdb.Error as error:
-        raise SourceError(f"{path} is neither an etcd nor an esker database: {error}") from error
+        raise ToolError(f"{path} is neither an etcd nor an esker database: {error}") from error
 
 
 @lru_cache(maxsize=1)
@@ -272,9 +269,9 @@ def _open_member(data_dir: str) -> lmdb.Environment:
     backend = os.path.join(data_dir, "member", "backend")
     etcd = os.path.join(data_dir, "member", "snap", "db")
     if os.path.isfile(etcd):  # An adoption leaves a directory in its place.
-        raise SourceError(f"{data_dir} belongs to etcd. Stop etcd and use the file {etcd}")
+        raise ToolError(f"{data_dir} belongs to etcd. Stop etcd and use the file {etcd}")
     if not os.path.exists(os.path.join(backend, "CURRENT")):
-        raise SourceError(f"{data_dir} is not the data directory of a member")
+        raise ToolError(f"{data_dir} is not the data directory of a member")
     while True:
         generation = _current(backend)
         try:

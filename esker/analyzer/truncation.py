@@ -13,6 +13,7 @@ from typing import NamedTuple
 from esker.bbolt.reader import FileBytes, is_bbolt, newest_meta
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.pages import committed_bytes
+from esker.tool_error import ToolError
 
 DIGEST_BYTES = 32
 PAGE_BYTES = 512
@@ -24,17 +25,13 @@ _META_BYTES = 2 * 4096
 """Both formats start with two meta pages, which say how long the file should be."""
 
 
-class TruncatedFile(Exception):
-    """A file ends too early. The message names it and says what to do."""
-
-
 def is_lmdb(head: bytes) -> bool:
     """Whether a file that starts with these bytes has LMDB's magic number."""
     return _LMDB_MAGIC in head[:_HEAD_BYTES]
 
 
 def check_complete(path: str) -> None:
-    """Raise TruncatedFile if the file ends within its database or its digest, or OSError.
+    """Raise ToolError if the file ends within its database or its digest, or OSError.
 
     Other damage, and files of other formats, are left for the reader to report.
     """
@@ -54,9 +51,9 @@ def check_complete(path: str) -> None:
     start = f"{path} is truncated: the file ends after {size} bytes"
     if size < (needed or _META_BYTES):
         where = f"but its database has {needed}" if needed else "within its header"
-        raise TruncatedFile(f"{start}, {where}. Copy it again, or use another backup")
+        raise ToolError(f"{start}, {where}. Copy it again, or use another backup")
     if needed and 0 < size - needed < DIGEST_BYTES:
-        raise TruncatedFile(
+        raise ToolError(
             f"{start}, within its checksum. Copy it again, or cut it to {needed} bytes to use it"
             " unverified"
         )

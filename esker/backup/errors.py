@@ -1,9 +1,11 @@
-"""The errors of a backup. eskerctl prints their message and exits with status 1."""
+"""The errors of a backup."""
 
 from __future__ import annotations
 
+from esker.tool_error import ToolError
 
-class BackupError(Exception):
+
+class BackupError(ToolError):
     """The backup cannot do what was asked. The message is one line."""
 
 
@@ -27,7 +29,3 @@ class MissingKey(BackupError):
 
 class UnknownTime(BackupError):
     """A time cannot be translated into a revision. The message says what to do instead."""
-
-
-class StaleAuth(BackupError):
-    """The users and roles of a point are in no snapshot, so restoring it could let someone in."""

@@ -38,7 +38,7 @@ from esker.backup.status import Source, Status
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.client import BlockingClient, Error, rpcs
 from esker.snapshots.download import PROBE_SECONDS, download_to, is_corrupt
-from esker.snapshots.errors import SnapshotError
+from esker.tool_error import ToolError
 
 log = logging.getLogger(__name__)
 
@@ -98,7 +98,7 @@ class Keeper:
                 self._count_epochs(source)
                 if generation := self._list_if_complete(source):
                     wait = min(wait, self._snapshot_if_due(source, generation))
-            except (Error, BackupError, SnapshotError, DamagedFile, OSError) as error:
+            except (Error, ToolError, DamagedFile, OSError) as error:
                 self._status.failed("snapshot", str(error))
                 wait = min(wait, self._postpone())
             next_check = time.monotonic() + wait

@@ -18,7 +18,7 @@ import msgspec
 
 from esker.backup.catalog import Catalog, Generation, Point
 from esker.backup.destination import Destination
-from esker.backup.errors import BackupError, BadBackupFile, MissingKey, StaleAuth
+from esker.backup.errors import BackupError, BadBackupFile, MissingKey
 from esker.backup.files import (
     UNKNOWN_AUTH,
     Auth,
@@ -357,7 +357,7 @@ def write_snapshot(
 
     With `bump`, the revision becomes that much higher than any in the backup, and all history is
     compacted. If users or roles have changed since the snapshot, they come from a later one. If
-    there is none, this raises StaleAuth unless `old_auth`. On BackupError or OSError, `path` is not
+    there is none, this raises BackupError unless `old_auth`. On that or OSError, `path` is not
     created. With `keys`, it is encrypted.
     """
     with open_history(catalog, point, reporter) as history, atomic_write(path) as part:
@@ -455,13 +455,13 @@ def describe_unconfirmed(confirmed: Point, point: Point) -> str:
     )
 
 
-def stale_auth(have: Auth, source: str) -> StaleAuth:
+def stale_auth(have: Auth, source: str) -> BackupError:
     """Return the error for users and roles from `source` that have been changed since."""
     if have.enabled:
         problem = f"users or roles may have changed after {source}, so revoked access could work"
     else:
         problem = f"authentication was enabled after {source}, so anyone could read the data"
-    return StaleAuth(
+    return BackupError(
         f"{problem}. To go ahead, add --old-auth, and keep clients away until you have"
         " repeated those changes"
     )

@@ -8,7 +8,6 @@ from typing import Any
 
 import click
 
-from esker.backup.errors import BackupError
 from esker.client import (
     AuthenticationFailed,
     Error,
@@ -35,8 +34,7 @@ from esker.ctl.options import (
 from esker.ctl.parsing import Group, command_first, write_options
 from esker.ctl.views.quota import explanation, prefix_explanation
 from esker.node.api.version import VERSION
-from esker.snapshots.errors import SnapshotError
-from esker.undo.errors import UndoError
+from esker.tool_error import ToolError
 
 API_VERSION = "3.7"
 _PROBE_SECONDS = 1.0
@@ -142,7 +140,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         return _print_error(error, BAD_ARGUMENTS)
     except AuthenticationFailed as error:
         return _print_error(error, BAD_CONNECTION)
-    except (Error, BackupError, SnapshotError, UndoError) as error:
+    except (Error, ToolError) as error:
         return _print_error(error, ERROR)
     except BrokenPipeError:
         # The reader closed the pipe, as in `eskerctl get ... | head`.

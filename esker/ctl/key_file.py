@@ -58,7 +58,5 @@ def in_the_clear(path: str, keys: Keys) -> str:
     """Return `path` or, if it is encrypted, a decrypted copy that lasts until the command ends."""
     try:
         return click.get_current_context().with_resource(decrypted(path, keys))
-    except EncryptionError as error:
-        fail(str(error))
     except OSError as error:
         fail(f"cannot read {path}, or decrypt it to TMPDIR: {error.strerror}", IO_ERROR)

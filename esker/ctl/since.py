@@ -1,5 +1,5 @@
 """Finds the earlier state that `space --since` compares with: in a file, in a backup, or in the
-database's own history. All functions raise SourceError, BackupError and the client's errors.
+database's own history. All functions raise ToolError and the client's errors.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, comparable
 from esker.analyzer.prefixes import Keys
 from esker.analyzer.report_json import json_of
-from esker.analyzer.source import SourceError
 from esker.backup.catalog import Catalog
 from esker.backup.moments import Moment
 from esker.backup.rebuild import write_snapshot
@@ -30,6 +29,7 @@ from esker.encryption import Keys as BackupKeys
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import RangeRequest
 from esker.scratch import scratch_directory
+from esker.tool_error import ToolError
 
 FILE_SECONDS_MIN = 3000
 """Files whose modification times are closer than this were probably just copied."""
@@ -75,7 +75,7 @@ def from_file(path: str, present: Present) -> Earlier:
     old = file_report(path, b"", TERMINAL, Settings())
     keys, facts = comparable(old.histories, old.facts), old.facts
     if facts.last_revision > present.report["last_revision"]:
-        raise SourceError(
+        raise ToolError(
             f"{path} is at revision {facts.last_revision}, after revision"
             f" {present.report['last_revision']}: --since needs an older state of the same cluster"
         )
@@ -110,14 +110,14 @@ def from_history(moment: Moment, present: Present) -> Earlier:
     elif client:
         revision, then = revision_at(client, moment, None, TERMINAL), moment.timestamp()
     else:
-        raise SourceError("a file has no times: pass an older snapshot to --since, or add --backup")
+        raise ToolError("a file has no times: pass an older snapshot to --since, or add --backup")
     if revision > max(1, report["last_revision"]):
-        raise SourceError(f"revision {revision} is after the last one, {report['last_revision']}")
+        raise ToolError(f"revision {revision} is after the last one, {report['last_revision']}")
     compacted, age = report["compact_revision"], present.age_of(then)
     if revision >= compacted:
         return Earlier(_read_keys(present.path, revision), revision, age)
     if client is None:
-        raise SourceError(f"revision {revision} has been compacted: pass an older snapshot")
+        raise ToolError(f"revision {revision} has been compacted: pass an older snapshot")
     request = RangeRequest(b"\0", b"\0", keys_only=True, min_create_revision=revision + 1)
     created = {kv.key for kv in client.scan(request)}
     keys = [

@@ -21,6 +21,7 @@ from esker.client import BlockingClient, Compacted, Error, OutcomeUnknown, Unava
 from esker.doctor.locate import locate
 from esker.protocol import messages as m
 from esker.snapshots.reporter import Reporter
+from esker.tool_error import ToolError
 
 LAG_MAX = 1000
 """A member is lagging if its applied index trails another member's by more than this."""
@@ -46,7 +47,7 @@ class MemberState(NamedTuple):
     quota: int
 
 
-class NotReady(Exception):
+class NotReady(ToolError):
     """A member is down or lagging. The message says which."""
 
 

@@ -27,7 +27,7 @@ PROGRESS_SECONDS = 0.5
 
 
 def cluster_report(client: BlockingClient, prefix: bytes, reporter: Reporter) -> dict[str, Any]:
-    """Return a fresh report as JSON. Raises SourceError, SnapshotError and the client's errors."""
+    """Return a fresh report as JSON. Raises ToolError and the client's errors."""
     with suppress(Unimplemented):
         return member_report(client, prefix, reporter)
     settings = etcd_settings(client)
@@ -36,7 +36,7 @@ def cluster_report(client: BlockingClient, prefix: bytes, reporter: Reporter) ->
 
 
 def file_report(path: str, prefix: bytes, reporter: Reporter, settings: Settings) -> SpaceReport:
-    """Return the report on a file or a data directory. Raises SourceError."""
+    """Return the report on a file or a data directory. Raises ToolError."""
     with reporter.counting("analyzing", in_bytes=True) as progress:
         return analyze(path, prefix, progress.reach, settings)
 

@@ -66,7 +66,7 @@ class Rehearsal:
         self._copy = replace(config, data_dir=os.path.join(scratch, "copy"), wal_dir="")
 
     def run(self, client: BlockingClient) -> Iterator[Verdict]:
-        """Raises CannotRehearse, SnapshotError, OSError and the client's errors."""
+        """Raises CannotRehearse, ToolError, OSError and the client's errors."""
         yield from on_flags(self._config)
         if not (yield from self._check_directory()):
             return

@@ -30,7 +30,7 @@ from esker.rehearsal.checks import Forecast, Rehearsal
 from esker.rehearsal.live import CannotRehearse
 from esker.rehearsal.verdicts import FAILED, NOTE, RESULTS, Verdict
 from esker.scratch import scratch_directory
-from esker.snapshots.errors import SnapshotError
+from esker.tool_error import ToolError
 
 READY, NOT_READY, UNKNOWN = 0, 1, 2
 
@@ -68,7 +68,7 @@ def main(flags: Sequence[str], env_file: str, *, drop_v2_keys: bool, **login: st
     verdicts: list[Verdict] = []
     try:
         status = _rehearse(flags, env_file, login, verdicts, drop_v2_keys=drop_v2_keys)
-    except (CannotRehearse, SnapshotError, Error, OSError, UnicodeError) as error:
+    except (CannotRehearse, ToolError, Error, OSError, UnicodeError) as error:
         # etcd says "user not found" if the certificate's common name is no user.
         is_unknown = re.search("user (name )?not found", str(error))
         needs_root = is_unknown or isinstance(error, LoginRequired | PermissionDenied)

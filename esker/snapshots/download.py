@@ -19,9 +19,9 @@ from esker.client import (
 )
 from esker.encryption import NO_KEYS, Keys
 from esker.protocol.messages import StatusResponse
-from esker.snapshots.errors import SnapshotError
 from esker.snapshots.files import synced, write_encrypted
 from esker.snapshots.reporter import SILENT, Reporter
+from esker.tool_error import ToolError
 
 PROBE_SECONDS = 3.0
 """How long a member has to answer a health check, if the client has no timeout."""
@@ -82,7 +82,7 @@ def download(
     """Download a snapshot to `path`, fsync it and verify its digest. With `keys`, it is encrypted
     as it arrives.
 
-    The client's `timeout` limits the wait for the first byte. Raises SnapshotError, OSError and the
+    The client's `timeout` limits the wait for the first byte. Raises ToolError, OSError and the
     client's errors.
     """
     if keys:
@@ -117,6 +117,6 @@ def _receive(client: BlockingClient, reporter: Reporter) -> Generator[bytes, Non
             tail = tail[-DIGEST_BYTES:]
             progress.advance(len(chunk.blob), remaining=chunk.remaining_bytes)
     if size % PAGE_BYTES != DIGEST_BYTES:
-        raise SnapshotError(f"sha256 checksum not found [bytes: {size}]: the stream was truncated")
+        raise ToolError(f"sha256 checksum not found [bytes: {size}]: the stream was truncated")
     if digest.digest() != tail:
-        raise SnapshotError("the snapshot does not match its checksum: it was corrupted in transit")
+        raise ToolError("the snapshot does not match its checksum: it was corrupted in transit")

@@ -1,4 +1,4 @@
-"""Checks, summarizes and writes snapshot files. The checks raise SnapshotError."""
+"""Checks, summarizes and writes snapshot files. The checks raise ToolError."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import IO, NamedTuple
 
 import google_crc32c
 
-from esker.analyzer.truncation import TruncatedFile, check_complete, digests
+from esker.analyzer.truncation import check_complete, digests
 from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
 from esker.encryption import Keys, chunks_of, is_encrypted
 from esker.mvcc.errors import MvccError
@@ -26,7 +26,7 @@ from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.scratch import deleted_afterwards, scratch_file
-from esker.snapshots.errors import SnapshotError
+from esker.tool_error import ToolError
 
 SYNC_BYTES = 4 << 20
 """A file may be on a member's disk, where syncing it all at once would stall the WAL."""
@@ -158,15 +158,13 @@ def require_complete(path: str) -> None:
     """Check that `path` is a file that is neither compressed nor truncated."""
     hint = "For a continuous backup, `eskerctl backup restore DESTINATION FILE` writes a snapshot"
     if os.path.isdir(path):
-        raise SnapshotError(f"{path} is a directory, not a snapshot. {hint}")
+        raise ToolError(f"{path} is a directory, not a snapshot. {hint}")
     if path.endswith(".db.zst"):
-        raise SnapshotError(f"{path} is compressed. {hint}")
+        raise ToolError(f"{path} is compressed. {hint}")
     try:
         check_complete(path)
-    except TruncatedFile as error:
-        raise SnapshotError(str(error)) from error
     except OSError as error:
-        raise SnapshotError(f"stat {path}: {(error.strerror or str(error)).lower()}") from error
+        raise ToolError(f"stat {path}: {(error.strerror or str(error)).lower()}") from error
 
 
 def check_digest(path: str, *, required: bool) -> str:
@@ -176,17 +174,17 @@ def check_digest(path: str, *, required: bool) -> str:
     try:
         found = digests(path)
     except OSError as error:
-        raise SnapshotError(f"stat {path}: {(error.strerror or str(error)).lower()}") from error
+        raise ToolError(f"stat {path}: {(error.strerror or str(error)).lower()}") from error
     if found is None:
         if required:
-            raise SnapshotError("snapshot missing hash but --skip-hash-check=false")
+            raise ToolError("snapshot missing hash but --skip-hash-check=false")
     elif found[0] != found[1]:
         if is_etcd_file(path):
             try:
                 check_etcd_file(path)  # Its error names the page, if one is visibly corrupt.
             except ConversionError as error:
-                raise SnapshotError(str(error)) from error
-        raise SnapshotError(
+                raise ToolError(str(error)) from error
+        raise ToolError(
             f"{path} is damaged: expected sha256 {found[0].hex()}, got {found[1].hex()}"
         )
     return found.whole.hex() if found else ""
@@ -203,7 +201,7 @@ def _read_contents(path: str) -> Contents:
                     if table == "key":
                         keys.add(key, value)
     except MvccError as error:
-        raise SnapshotError(str(error)) from error
+        raise ToolError(str(error)) from error
     return Contents(crc, keys.revision, len(keys.live), os.path.getsize(path))
 
 
@@ -226,9 +224,9 @@ def _read_etcd_contents(path: str) -> Contents:
             crc = reduce(google_crc32c.extend, chunks(), 0)
             meta = dict(opened.rows(b"meta"))
         except (DamagedFile, struct.error) as error:
-            raise SnapshotError(f"{path} is damaged: {error}") from error
+            raise ToolError(f"{path} is damaged: {error}") from error
         except Malformed as error:
-            raise SnapshotError(f"{path} is damaged at revision {keys.revision}") from error
+            raise ToolError(f"{path} is damaged at revision {keys.revision}") from error
     version = meta.get(STORAGE_VERSION_KEY, b"").decode(errors="replace")
     size = opened.page_size * opened.page_count
     return Contents(crc, keys.revision, len(keys.live), size, version)

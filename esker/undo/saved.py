@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from esker.encryption import EncryptionError, Keys, is_encrypted
-from esker.undo.errors import UndoError
+from esker.tool_error import ToolError
 from esker.undo.plan import Change
 
 
@@ -36,7 +36,7 @@ class _File(msgspec.Struct):
 def save(origin: Origin, changes: Iterable[Change], keys: Keys) -> str:
     """Write and fsync a temporary file that only this user can read, and return its path.
 
-    With `keys`, it is encrypted. Raises UndoError.
+    With `keys`, it is encrypted. Raises ToolError.
     """
     path, data = "", msgspec.msgpack.encode(_File(origin, list(changes)))
     try:
@@ -51,7 +51,7 @@ def save(origin: Origin, changes: Iterable[Change], keys: Keys) -> str:
     except OSError as error:
         if path:
             os.unlink(path)
-        raise UndoError(
+        raise ToolError(
             f"cannot save the old values before writing them ({error}), so nothing was changed."
             " Set TMPDIR to a writable directory with room for them"
         ) from error
@@ -59,7 +59,7 @@ def save(origin: Origin, changes: Iterable[Change], keys: Keys) -> str:
 
 
 def load(origin: Origin, path: str, keys: Keys) -> list[Change]:
-    """Return the changes in a file that `save` wrote for the same undo. Raises UndoError."""
+    """Return the changes in a file that `save` wrote for the same undo. Raises ToolError."""
     try:
         data = Path(path).read_bytes()
         if is_encrypted(path):
@@ -67,7 +67,7 @@ def load(origin: Origin, path: str, keys: Keys) -> list[Change]:
             data = plain.getvalue()
         found = msgspec.msgpack.decode(data, type=_File)
     except (OSError, EncryptionError, msgspec.DecodeError) as error:
-        raise UndoError(f"cannot read the saved values in {path}: {error}") from error
+        raise ToolError(f"cannot read the saved values in {path}: {error}") from error
     if found.origin != origin:
-        raise UndoError(f"{path} was saved for another cluster, revision or prefix")
+        raise ToolError(f"{path} was saved for another cluster, revision or prefix")
     return found.changes

@@ -20,7 +20,7 @@ from esker.client.transport.codec import decode
 from esker.encryption import NO_KEYS, Keys
 from esker.protocol.messages import RangeRequest, ResponseHeader
 from esker.snapshots.reporter import SILENT, ProgressBar, Reporter
-from esker.undo.errors import UndoError
+from esker.tool_error import ToolError
 from esker.undo.plan import Change, LeaseOptions, Plan, make_plan
 from esker.undo.saved import Origin, load
 
@@ -56,7 +56,7 @@ class Planner:
     def plan(self, target: Target, leases: LeaseOptions) -> tuple[int, Plan]:
         """Return the target's revision and the plan.
 
-        Raises UndoError, BackupError and the client's errors.
+        Raises ToolError and the client's errors.
         """
         cluster_id = self.read_header().cluster_id
         if target.backup and not target.generation and not target.saved:
@@ -64,7 +64,7 @@ class Planner:
         if not target.generation:
             revision = self._revision_of(target)
             if revision > (current := self.read_header().revision):
-                raise UndoError(
+                raise ToolError(
                     f"revision {revision} is in the future: the cluster is at revision {current}"
                 )
             saved = load(self.origin(revision), target.saved, target.keys) if target.saved else None
@@ -74,7 +74,7 @@ class Planner:
             if saved is not None:
                 return revision, self._plan_rest(saved, leases)
             if not target.backup:
-                raise UndoError(
+                raise ToolError(
                     f"revision {revision} has been compacted, and the oldest one available is"
                     f" {self._oldest_revision()}. To go back further, pass --backup DESTINATION"
                 )
@@ -109,7 +109,7 @@ class Planner:
         for _ in range(_ATTEMPTS):
             if plan := self._compare(old, leases, only):
                 return plan
-        raise UndoError("the cluster compacts faster than these keys can be read")
+        raise ToolError("the cluster compacts faster than these keys can be read")
 
     def read_header(self, revision: int = 0) -> ResponseHeader:
         """Return the header of a cheap linearizable read, which needs no further permission."""
@@ -166,10 +166,10 @@ class Planner:
 
 
 def _check_one_epoch(backup: str) -> None:
-    """Raise UndoError if a point is ambiguous. The names alone usually show that it is not."""
+    """Raise ToolError if a point is ambiguous. The names alone usually show that it is not."""
     names = list_generations(open_destination(backup))
     if len(set(map(epoch_of, names))) > 1 and len(Catalog.read(backup).epochs) > 1:
-        raise UndoError(
+        raise ToolError(
             "the cluster has gone backwards or was replaced, so the point is ambiguous: see"
             " `eskerctl backup list`, and choose one with --generation"
         )

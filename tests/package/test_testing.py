@@ -26,9 +26,9 @@ from esker.client import (
     rpcs,
 )
 from esker.client import messages as m
-from esker.snapshots.errors import SnapshotError
 from esker.testing import Cluster, Member, StartFailed, free_port
 from esker.testing.ports import PORTS
+from esker.tool_error import ToolError
 from tests.scripts import script
 from tests.waiting import wait_until
 
@@ -153,7 +153,7 @@ async def test_restore_replaces_the_history(cluster: Cluster, tmp_path: Path) ->
         snapshot = member.snapshot()
         highest = (await kv.put("key", "lost")).revision
         (tmp_path / "cut.db").write_bytes(snapshot.read_bytes()[:-1])
-        with pytest.raises(SnapshotError):
+        with pytest.raises(ToolError):
             member.restore(tmp_path / "cut.db")
         assert (await kv.get("key")).value == b"lost"
         for _ in range(2):

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from esker.encryption import EncryptionError, Keys, is_encrypted, read_keys
+from esker.tool_error import ToolError
 from esker.undo import saved
-from esker.undo.errors import UndoError
 from esker.undo.plan import Change
 from tests.age_keys import new_key, public_key
 
@@ -141,5 +141,5 @@ def test_the_values_that_an_undo_saves_need_the_key(
     path = saved.save(origin, changes, keys)
     assert is_encrypted(path) and saved.load(origin, path, keys) == changes
     for wrong in (Keys(), key_file(tmp_path / "other")):
-        with pytest.raises(UndoError, match=r"is encrypted|no key in"):
+        with pytest.raises(ToolError, match=r"is encrypted|no key in"):
             saved.load(origin, path, wrong)

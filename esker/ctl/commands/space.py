@@ -16,7 +16,6 @@ from esker.analyzer.explain import explain
 from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, add_growth
 from esker.analyzer.report_json import json_of
-from esker.analyzer.source import SourceError
 from esker.backup.moments import Moment, parse_moment
 from esker.backup.times import read_timeline
 from esker.client import Error, NoSpace
@@ -39,10 +38,11 @@ from esker.ctl.progress import TERMINAL
 from esker.ctl.since import Present, from_backup, from_file, from_history, read_present
 from esker.ctl.ui.page import page_of
 from esker.ctl.views.space import finding_lines, show_report, show_steps
-from esker.doctor.recovery import MemberState, NotReady, Recovery
+from esker.doctor.recovery import MemberState, Recovery
 from esker.doctor.space_report import add_times, cluster_report, file_report, temporary_snapshot
 from esker.encryption import Keys
 from esker.objects.units import human_bytes
+from esker.tool_error import ToolError
 
 FINDINGS_SHOWN = 3
 
@@ -87,25 +87,22 @@ def space(
         fail("--elapsed needs --since, and must be positive", BAD_ARGUMENTS)
     settings, start = Settings(parse_size(quota) if quota else None), _parse_since(since)
     client = None if path else new_client(no_deadline=True, table=False)
-    try:
-        plain = nullcontext(in_the_clear(path, keys))
-        with temporary_snapshot(client, TERMINAL) if client and since else plain as file:
-            if start:
-                report, current = read_present(file, client, os.fsencode(prefix), settings)
-            elif client:
-                report = cluster_report(client, os.fsencode(prefix), TERMINAL)
-            else:
-                report = json_of(file_report(file, os.fsencode(prefix), TERMINAL, settings))
-            timeline = read_timeline(None if path else new_client(), backup)
-            add_times(report, timeline)
-            if start:
-                present = Present(file, client, current, report, timeline)
-                earlier = _earlier(start, backup, keys, present)
-                if elapsed:
-                    earlier = earlier._replace(seconds=elapsed, basis="")
-                add_growth(report, current, earlier)
-    except SourceError as error:
-        fail(str(error))
+    plain = nullcontext(in_the_clear(path, keys))
+    with temporary_snapshot(client, TERMINAL) if client and since else plain as file:
+        if start:
+            report, current = read_present(file, client, os.fsencode(prefix), settings)
+        elif client:
+            report = cluster_report(client, os.fsencode(prefix), TERMINAL)
+        else:
+            report = json_of(file_report(file, os.fsencode(prefix), TERMINAL, settings))
+        timeline = read_timeline(None if path else new_client(), backup)
+        add_times(report, timeline)
+        if start:
+            present = Present(file, client, current, report, timeline)
+            earlier = _earlier(start, backup, keys, present)
+            if elapsed:
+                earlier = earlier._replace(seconds=elapsed, basis="")
+            add_growth(report, current, earlier)
     if html:
         name = os.path.basename(os.path.abspath(path)) if path else "the cluster"
         click.echo(page_of(report, name).encode())
@@ -141,11 +138,8 @@ def explain_key(name: str, path: str, keys: Keys, *, show_secrets: bool) -> None
     source = (
         nullcontext(path) if path else temporary_snapshot(new_client(no_deadline=True), TERMINAL)
     )
-    try:
-        with source as file, TERMINAL.counting("analyzing", in_bytes=True) as progress:
-            found = explain(name, file, progress.reach, reveal=show_secrets)
-    except SourceError as error:
-        fail(str(error))
+    with source as file, TERMINAL.counting("analyzing", in_bytes=True) as progress:
+        found = explain(name, file, progress.reach, reveal=show_secrets)
     if found is None:
         fail(f"the database has no revision of key {name}")
     show_steps(found)
@@ -166,8 +160,6 @@ def recover(*, keep: int, dry_run: bool, yes: bool) -> None:
         if not yes:
             confirm("Older revisions will no longer be readable, not even by `undo`. Continue?")
         after = recovery.run(TERMINAL)
-    except NotReady as error:
-        fail(str(error))
     except NoSpace:
         fail("\n".join(["the cluster is still full. This is what remains:", *_advice()]))
     _show_recovery(recovery, after)
@@ -192,7 +184,7 @@ def _advice() -> Iterator[str]:
     try:
         report = cluster_report(new_client(no_deadline=True), b"", TERMINAL)
         findings = report["findings"]
-    except (Error, SourceError) as error:
+    except (Error, ToolError) as error:
         yield f"Could not analyze it: {error_text(error)}. Try `eskerctl space`."
         findings = []
     for finding in findings[:FINDINGS_SHOWN]:

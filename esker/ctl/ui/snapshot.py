@@ -11,7 +11,7 @@ import lmdb
 
 from esker.analyzer.analysis import analyze
 from esker.analyzer.report_json import json_of
-from esker.analyzer.source import SourceError, open_source
+from esker.analyzer.source import open_source
 from esker.client import Unimplemented, rpcs
 from esker.client.transport.statuses import error_of
 from esker.ctl.options import fail
@@ -48,7 +48,7 @@ class SnapshotSource:
             with TERMINAL.waiting("Indexing the keys"):
                 for _ in store.restore():
                     pass
-        except (SourceError, ConversionError, CorruptionError) as error:
+        except (ConversionError, CorruptionError) as error:
             fail(str(error))
         except (MvccError, lmdb.Error, OSError) as error:
             fail(f"cannot open a copy of {path} in {scratch}: {error}")

@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 from esker.analyzer.analysis import Progress
-from esker.analyzer.source import SourceError
 from esker.backup.errors import BackupError
 from esker.backup.times import read_timeline
 from esker.client import BlockingClient, Call, Error
@@ -20,7 +19,7 @@ from esker.node.api.timeline import thin
 from esker.protocol import messages as m
 from esker.protocol.console_messages import TimesResponse
 from esker.protocol.rpcs import Rpc
-from esker.snapshots.errors import SnapshotError
+from esker.tool_error import ToolError
 
 Result = TypeVar("Result")
 Handler = Callable[[Any], Awaitable[Any]]
@@ -123,7 +122,7 @@ class Reports:
             self._percent = 0
             try:
                 return self._analyze(prefix, fresh, self._advance)
-            except (SourceError, SnapshotError, OSError) as error:
+            except (ToolError, OSError) as error:
                 raise Error(str(error)) from error
 
     def _advance(self, done: int, total: int) -> None:

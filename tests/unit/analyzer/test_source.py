@@ -11,13 +11,14 @@ import pytest
 
 from esker.analyzer import analysis
 from esker.analyzer.analysis import analyze
-from esker.analyzer.source import SourceError, open_source
+from esker.analyzer.source import open_source
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.lmdb.checksums import Tables
 from esker.mvcc.lmdb.files import ENGINE, write_file
 from esker.mvcc.record import encode_put
 from esker.mvcc.revision import row_key
 from esker.node.files.etcd_files.convert import to_esker
+from esker.tool_error import ToolError
 from tests.etcd_snapshots import unpack
 from tests.scripts import script
 from tests.unit.analyzer.story import Story
@@ -61,7 +62,7 @@ def test_a_foreign_database_is_rejected(tmp_path: Path) -> None:
     path = str(tmp_path / "db")
     with lmdb.open(path, subdir=False, max_dbs=1) as other:
         other.open_db(b"names")
-    with pytest.raises(SourceError, match="neither an etcd nor"), open_source(path):
+    with pytest.raises(ToolError, match="neither an etcd nor"), open_source(path):
         pass
 
 
@@ -92,7 +93,7 @@ def test_two_processes_give_the_same_report_as_one(
 
 def test_a_damaged_etcd_row_is_reported(tmp_path: Path) -> None:
     with (
-        pytest.raises(SourceError, match=r"revision 1 .*damaged"),
+        pytest.raises(ToolError, match=r"revision 1 .*damaged"),
         open_source(str(etcd_file(tmp_path / "db", b"\n\x01k*\x05v"))) as source,
     ):
         list(source.changes())
@@ -118,7 +119,7 @@ def test_a_damaged_page_is_reported_before_lmdb_reads_it(tmp_path: Path, digest:
     data = bytearray(path.read_bytes())
     data[data.index(key) - 5] = 0x10
     path.write_bytes(data + digest)
-    with pytest.raises(SourceError, match="is damaged: page"), open_source(str(path)):
+    with pytest.raises(ToolError, match="is damaged: page"), open_source(str(path)):
         pass
 
 

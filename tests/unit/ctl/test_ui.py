@@ -17,7 +17,6 @@ from yarl import URL
 
 from esker.client import PermissionDenied, Unimplemented, connect_blocking, rpcs
 from esker.ctl.cli import run
-from esker.ctl.options import Failure
 from esker.ctl.output import b64
 from esker.ctl.ui.cluster import ClusterSource
 from esker.ctl.ui.page import page_of
@@ -25,6 +24,7 @@ from esker.ctl.ui.server import serving
 from esker.ctl.ui.snapshot import SnapshotSource
 from esker.node.files.etcd_files.convert import to_esker
 from esker.protocol.messages import MemberRequest
+from esker.tool_error import ToolError
 from tests.etcd_snapshots import unpack
 from tests.unit.ctl.fake_cluster import respond_with
 
@@ -145,7 +145,7 @@ async def test_a_truncated_file_is_rejected(converted: bool, tmp_path: Path) -> 
     if converted:
         to_esker(str(path), str(path := tmp_path / "esker.db"), lambda done, left: None)
     path.write_bytes(path.read_bytes()[:20480])
-    with pytest.raises(Failure, match=re.escape(str(path))):
+    with pytest.raises(ToolError, match=re.escape(str(path))):
         SnapshotSource(str(path), str(tmp_path))
 
 
