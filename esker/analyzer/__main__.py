@@ -18,7 +18,6 @@ import msgspec
 
 from esker.analyzer.analysis import analyze
 from esker.analyzer.findings import Settings
-from esker.analyzer.report_json import json_of
 from esker.tool_error import ToolError
 
 PAUSE_SECONDS = 0.002
@@ -57,7 +56,7 @@ def main(path: str, prefix: str, settings: str = "{}") -> int:
     except ToolError as error:
         print(error, file=sys.stderr)
         return 1
-    print(msgspec.json.encode(json_of(report)).decode(), flush=True)
+    print(msgspec.json.encode(report).decode(), flush=True)
     return 0
 
 

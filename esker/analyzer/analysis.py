@@ -21,20 +21,22 @@ from contextlib import contextmanager
 from functools import partial
 from multiprocessing import get_context
 from signal import SIG_DFL, SIGINT, signal
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from esker.analyzer.changes import Change, main_of
+from esker.analyzer.database import Database
 from esker.analyzer.findings import FileFacts, Settings
 from esker.analyzer.history import ALL_CHECKSUMS, KEYS_MAX, Histories
 from esker.analyzer.prefixes import Keys
-from esker.analyzer.report import SpaceReport, make_report
+from esker.analyzer.report import make_report
 from esker.analyzer.samples import Samples, choose, collect
-from esker.analyzer.source import EtcdFile, Half, Source, open_source
+from esker.analyzer.source import Half, Source, open_source
 from esker.analyzer.summary import summarize
 from esker.tool_error import ToolError
 
 PARALLEL_BYTES_MIN = 128 << 20
 """Smaller files are read by one process: starting a worker and collecting its result takes 0.5 s.
+On two cores, the worker saves 15% of the time for 1 GB.
 """
 
 COUNTING_SHARE = 0.6
@@ -49,11 +51,15 @@ A = TypeVar("A")
 
 def analyze(
     path: str, prefix: bytes, progress: Progress, settings: Settings | None = None
-) -> SpaceReport:
-    """Analyze a file or data directory. The tree and top keys are restricted to `prefix`.
+) -> dict[str, Any]:
+    """Return the report on a file or data directory. Raises as `read_database` does."""
+    return make_report(read_database(path, prefix, progress, settings), prefix)
 
-    Raises ToolError if `path` is not a database or is corrupt.
-    """
+
+def read_database(
+    path: str, prefix: bytes, progress: Progress, settings: Settings | None = None
+) -> Database:
+    """Read what a report on `prefix` needs. Raises ToolError if `path` is no intact database."""
     with _reading(path, progress) as reader:
         keys, facts = _count_all(reader, prefix)
         wanted = choose(keys)
@@ -61,12 +67,12 @@ def analyze(
     for part in older:
         samples = {key: (part[key] + samples[key])[-count:] for key, count in wanted.items()}
     facts.settings = settings or Settings()
-    return make_report(keys, samples, facts, prefix)
+    return Database(keys, samples, facts)
 
 
 def count_keys(path: str, progress: Progress, revision: int = 0) -> tuple[Keys, FileFacts]:
     """Return the sorted histories of all keys, up to `revision` if it is given. Raises as
-    `analyze` does.
+    `read_database` does.
     """
     with _reading(path, progress) as reader:
         return _count_all(reader, b"", revision)
@@ -173,18 +179,11 @@ def _count(source: Source, batches: Batches, checksums: range, *, revision: int)
             histories.add([each for each in changes if main_of(each[0]) <= revision])
         else:
             histories.add(changes)
-    return histories, FileFacts(
-        *source.sizes(),
-        histories.first,
-        histories.last,
-        source.compact_revision,
-        source.leases,
-        source.other_tables,
-        source.lease_table,
-        source.alarms,
-        isinstance(source, EtcdFile),
-        source.is_from_esker,
-    )
+    facts = source.facts
+    facts.file, facts.used = source.sizes()
+    facts.first_revision = histories.first
+    facts.last_revision = histories.last
+    return histories, facts
 
 
 def _sample(_source: Source, batches: Batches, wanted: Mapping[bytes, int]) -> Samples:

@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from functools import cache
-from typing import Any
 
 from esker.mvcc.lmdb.checksums import CHECKSUM_BYTES
 from esker.mvcc.record import decode_tombstone, unpack_head
+from esker.protocol.kv import KeyValue
 
 Row = tuple[bytes, bytes]
 
@@ -44,10 +43,13 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
     >>> main_of(put[0]), put[1:], delete[1:]
     (7, (b'k', b'ab', 5, 32), (b'k', None, 0, 21))
     """
+    # Only etcd's files need the protobuf library, which is slow to import.
     from google.protobuf.message import DecodeError
 
+    from esker.protocol.codec.descriptors import protobuf_class
+
     changes: list[Change] = []
-    parse = _key_value().FromString
+    parse = protobuf_class(KeyValue).FromString
     try:
         for revision, record in rows:
             # `etcdutl snapshot restore --bump-revision` writes an empty row to raise the revision.
@@ -62,19 +64,6 @@ def etcd_changes(rows: Iterable[Row]) -> list[Change]:
     except DecodeError:
         raise BadRow(f"the record of revision {main_of(revision)} is damaged") from None
     return changes
-
-
-@cache
-def _key_value() -> Any:
-    """Return the class of `mvccpb.KeyValue`. Only etcd's files need the library's import."""
-    from google.protobuf import descriptor_pb2, message_factory
-
-    file, kind = descriptor_pb2.FileDescriptorProto(name="kv"), descriptor_pb2.FieldDescriptorProto
-    add = file.message_type.add(name="KeyValue").field.add
-    for number, name in enumerate(("key", "create", "mod", "version", "value", "lease"), 1):
-        is_bytes = name in ("key", "value")
-        add(name=name, number=number, type=kind.TYPE_BYTES if is_bytes else kind.TYPE_INT64)
-    return message_factory.GetMessages([file])["KeyValue"]
 
 
 def esker_changes(rows: Iterable[Row]) -> list[Change]:

@@ -18,6 +18,7 @@ class Database:
 
     - `total`: the sum of all histories.
     - `objects`: the facts about the sampled Kubernetes objects, by key.
+    - `is_kubernetes`: most samples are such objects. `written` is their newest time, in RFC 3339.
     - `rewrites(group)`: how a group's values change; cached.
     - `history_by_root`: the bytes of history in the groups of each Kubernetes root.
     """
@@ -27,6 +28,8 @@ class Database:
         self.file = file
         self.total = combined(keys)
         self.objects = objects_in(samples)
+        self.is_kubernetes = 2 * len(self.objects) > len(samples)
+        self.written = max((each.written for each in self.objects.values()), default="")
         self.rewrites = cache(lambda group: Rewrites(group.names(), samples))
         self.history_by_root: Counter[Owner] = Counter()
 

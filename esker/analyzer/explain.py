@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain
 
 import msgspec
@@ -97,11 +97,12 @@ def explain(name: str, path: str, progress: Progress, *, reveal: bool = False) -
                 omitted, held = omitted + 1, held - dropped
     if not newest:
         return None
-    steps = list(_steps(before, newest, source.leases, reveal=reveal))
+    leases = source.facts.leases
+    steps = list(_steps(before, newest, leases, reveal=reveal))
     facts = facts_of(key, decode(value))
     name = f"{facts.kind} {facts.name}" if facts else text_of(key)
     title = f"{name}: {counted(omitted + len(steps), 'revision')}, {human_bytes(size)} in all."
-    others = _keys_on_lease(lease, path, progress) - {key} if lease in source.leases else set()
+    others = _keys_on_lease(lease, path, progress) - {key} if lease in leases else set()
     rendered = render(value, reveal=reveal)
     return KeyReport(
         [title, *_frequent_changes(steps)],
@@ -127,7 +128,7 @@ def _key_named(name: str, path: str, progress: Progress) -> bytes:
 
 
 def _steps(
-    value_before: bytes | None, changes: deque[Change], leases: dict[int, int], *, reveal: bool
+    value_before: bytes | None, changes: deque[Change], leases: Mapping[int, int], *, reveal: bool
 ) -> Iterator[Step]:
     before = None if value_before is None else Revision(value_before, reveal=reveal)
     for revision, _, value, lease, size in changes:

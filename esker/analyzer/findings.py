@@ -91,15 +91,16 @@ class FileFacts(msgspec.Struct):
     - `compact_revision`: the revision of the last compaction; 0 if there was none.
     - `leases`: TTL in seconds by lease ID. `used_leases` are those that have keys.
     - `alarms`: the names of the active alarms.
-    - `is_etcd`: it is in etcd's format, as esker's snapshots are too (`is_from_esker`).
+    - `is_etcd`: it is in etcd's format, as esker's snapshots are too.
+    - `is_from_esker`: esker has written it at some time.
     """
 
-    file: int
-    used: int
-    first_revision: int
-    last_revision: int
-    compact_revision: int
-    leases: Mapping[int, int]
+    file: int = 0
+    used: int = 0
+    first_revision: int = 0
+    last_revision: int = 0
+    compact_revision: int = 0
+    leases: Mapping[int, int] = {}
     other_tables: int = 0
     lease_table: int = 0
     alarms: Sequence[str] = ()

@@ -9,8 +9,7 @@ from esker.analyzer.findings import FileFacts
 from esker.analyzer.groups import combined, under
 from esker.analyzer.history import KeyHistory
 from esker.analyzer.prefixes import DEPTH_MAX, Keys, children, node_of
-from esker.analyzer.report_json import verdict_from_json, verdict_json
-from esker.analyzer.verdict import growing
+from esker.analyzer.verdict import Verdict, growing
 from esker.analyzer.wording import text_of
 from esker.objects.units import human_bytes, human_duration
 from esker.protocol.quota_sizes import NO_QUOTA_BYTES
@@ -78,14 +77,14 @@ def add_growth(report: dict[str, Any], keys: Keys, earlier: Earlier) -> None:
         "forecast": forecast,
         "prefixes": parts,
     }
-    verdict = verdict_from_json(report["verdict"])
+    verdict = Verdict.from_json(report["verdict"])
     if lasting > 0 and not earlier.seconds:
         detail = f"{verdict.detail} This ignores growth: pass --elapsed."
         verdict = verdict._replace(detail=detail.lstrip())
     elif seconds is not None:
         is_history = not is_bounded and total["history"] > total["live"]
         verdict = growing(verdict, seconds, _reached(report, seconds), is_history=is_history)
-    report["verdict"] = verdict_json(verdict)
+    report["verdict"] = verdict.as_json()
 
 
 def _is_history_bounded(report: dict[str, Any], earlier: Earlier) -> bool:

@@ -64,14 +64,13 @@ class Histories:
 
     - `checksums`: only keys whose CRC-32 is in this range are tracked. When there are too many, the
       upper half of the range is dropped along with its histories.
-    - `size`: total bytes of the tracked rows.
     - `first`, `last`: the oldest and newest main revision of any key; 0 if there is none.
     - `_table`: one record per key, starting at the index in `_offsets`.
     """
 
     def __init__(self, checksums: range = ALL_CHECKSUMS, keys_max: int = KEYS_MAX) -> None:
         self.checksums = checksums
-        self.size = self.first = self.last = 0
+        self.first = self.last = 0
         self._keys_max = keys_max
         self._table = array("q")
         self._offsets: dict[bytes, int] = {}
@@ -90,10 +89,9 @@ class Histories:
             self._narrow(self.checksums[: len(self.checksums) // 2])
 
     def _count(self, changes: list[Change]) -> None:
-        offsets, table, total = self._offsets, self._table, 0
+        offsets, table = self._offsets, self._table
         read, write = _PUT.unpack_from, _PUT.pack_into
         for revision, key, value, lease, size in changes:
-            total += size
             main = main_of(revision)
             at = offsets.get(key)
             if at is None:
@@ -105,7 +103,6 @@ class Histories:
                 table[at + _DELETES] += 1
             else:
                 write(table, at * 8, revisions + 1, sizes + size, size, lease, main)
-        self.size += total
 
     def _append(self, key: bytes, record: array[int]) -> int:
         """Append a new key's record and return its index."""
@@ -120,9 +117,7 @@ class Histories:
         offsets, table = self._offsets, self._table
         self.checksums, self._offsets, self._table = checksums, {}, array("q")
         for key, at in offsets.items():
-            if crc32(key) >= checksums.stop:
-                self.size -= table[at + _SIZE]
-            else:
+            if crc32(key) < checksums.stop:
                 self._append(key, table[at : at + _WIDTH])
 
     def merge(self, newer: Histories) -> None:
@@ -143,7 +138,6 @@ class Histories:
             table[at + _LIVE_SIZE], table[at + _LAST] = later[_LIVE_SIZE], later[_LAST]
             if later[_REVISIONS] > later[_DELETES]:
                 table[at + _LEASE] = later[_LEASE]
-        self.size += newer.size
 
     def items(self) -> list[tuple[bytes, KeyHistory]]:
         """Return all keys and their histories, in key order."""

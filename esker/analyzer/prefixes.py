@@ -66,9 +66,7 @@ def summed(prefix: bytes, keys: Keys) -> Prefix:
 
 
 def tree(keys: Keys, prefix: bytes = b"") -> Prefix:
-    """Build the tree of the keys under `prefix`. The keys must be sorted."""
-    if prefix:
-        keys = [item for item in keys if item[0].startswith(prefix)]
+    """Build the tree of sorted keys, which all start with `prefix`."""
     root = node_of(prefix, keys) if len(keys) > 1 else summed(prefix, keys)
     if len(keys) == 1:
         root.parts = [node_of(prefix, keys)]

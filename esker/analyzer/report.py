@@ -1,119 +1,121 @@
-"""The space report: how a database's bytes are used, by which keys, and why."""
+"""The space report: how a database's bytes are used, by which keys, and why.
+
+It is JSON, as `eskerctl space -w json` and a member's API return it. These parts add up to `file`:
+
+    live        the newest revision of each existing key
+    history     older revisions of those keys
+    deleted     all revisions of deleted keys
+    overhead    slack in pages, branch pages, and other tables
+    free        unused pages
+"""
 
 from __future__ import annotations
 
 from heapq import nlargest
+from typing import Any
 
 import msgspec
 
 from esker.analyzer.causes import key_findings
 from esker.analyzer.database import Database
-from esker.analyzer.findings import Cause, FileFacts, Finding
-from esker.analyzer.owners import Row, owner_tables
+from esker.analyzer.findings import Cause, Finding
+from esker.analyzer.owners import owner_tables
 from esker.analyzer.pages import page_findings
-from esker.analyzer.prefixes import Keys, Prefix, tree
-from esker.analyzer.samples import Samples
-from esker.analyzer.verdict import Situation, Verdict, verdict_on
+from esker.analyzer.prefixes import Prefix, tree
+from esker.analyzer.verdict import verdict_on
+from esker.analyzer.wording import text_of
 
 TOP_KEYS = 10
 PAGE_BYTES = 4096
 _REMAINDERS = (Cause.OTHER, Cause.OVERHEAD, Cause.FREE)
 
 
-class Sum(msgspec.Struct):
-    """A breakdown of the file size, in bytes.
+def make_report(database: Database, prefix: bytes) -> dict[str, Any]:
+    """The tree and the top keys are restricted to `prefix`."""
+    facts, total, findings = database.file, database.total, findings_of(database)
+    deleted = sum([history.size for _, history in database.keys if not history.live_size])
+    shown = database.under(prefix)
+    single = (item for item in shown if item[1].keys == 1)
+    resources, namespaces = owner_tables(database)
+    return {
+        "verdict": verdict_on(database, findings).as_json(),
+        "quota": facts.settings.quota,
+        "alarms": list(facts.alarms),
+        "file": facts.file,
+        "live": total.live_size,
+        "history": total.old_size - deleted,
+        "deleted": deleted,
+        "overhead": max(0, facts.used - total.size),
+        "free": facts.file - facts.used,
+        "compaction_frees": total.old_size,
+        "defragmentation_frees": _defragmentation_frees(database),
+        "first_revision": facts.first_revision,
+        "last_revision": facts.last_revision,
+        "compact_revision": facts.compact_revision,
+        "written": database.written,
+        "compacts_by_space": facts.compacts_by_space,
+        "assumed_quota": facts.quota,
+        "revisions": total.revisions,
+        "keys": total.keys,
+        "findings": [_finding(each, facts.file) for each in findings],
+        "tree": _tree(tree(shown, prefix)),
+        "top_keys": [
+            {
+                "key": text_of(key),
+                "size": each.size,
+                "old_size": each.old_size,
+                "revisions": each.revisions,
+            }
+            for key, each in nlargest(TOP_KEYS, single, lambda item: item[1].size)
+        ],
+        "resources": msgspec.to_builtins(resources),
+        "namespaces": msgspec.to_builtins(namespaces),
+    }
 
-    - `live`: the newest revision of each existing key.
-    - `history`: older revisions of those keys.
-    - `deleted`: all revisions of deleted keys.
-    - `overhead`: slack in pages, branch pages, and other tables.
-    - `free`: unused pages.
+
+def findings_of(database: Database) -> list[Finding]:
+    """Return those that need attention, the normal ones, and the remainders, each largest first.
+    Their sizes add up to the size of the file.
     """
-
-    file: int
-    live: int
-    history: int
-    deleted: int
-    overhead: int
-    free: int
+    findings = [*key_findings(database), *page_findings(database.file, database.total.size)]
+    return sorted(findings, key=lambda each: (each.normal, each.cause in _REMAINDERS, -each.size))
 
 
-class SpaceReport(msgspec.Struct):
-    """A report on what fills a database.
-
-    - `findings`: those that need attention, the normal ones, and the remainders, each largest
-      first. Their sizes add up to the size of the file.
-    - `resources`, `namespaces`: empty unless the database has Kubernetes objects.
-    - `written`: the newest time in those objects, in RFC 3339.
-    - `histories`: those of all keys, for a comparison with another state.
+def _defragmentation_frees(database: Database) -> int:
+    """Return the disk space that defragmenting after a compaction would reclaim. The key table's
+    overhead shrinks in proportion to its data, down to one page.
     """
-
-    facts: FileFacts
-    sums: Sum
-    revisions: int
-    keys: int
-    verdict: Verdict
-    findings: list[Finding]
-    tree: Prefix
-    top_keys: Keys
-    resources: list[Row]
-    namespaces: list[Row]
-    written: str
-    histories: Keys
-
-    @property
-    def compaction_frees(self) -> int:
-        """Bytes that compaction would free for new data."""
-        return self.sums.history + self.sums.deleted
-
-    @property
-    def defragmentation_frees(self) -> int:
-        """Disk space that defragmenting after a compaction would reclaim. The key table's overhead
-        shrinks in proportion to its data, down to one page.
-        """
-        sums = self.sums
-        freed = self.compaction_frees
-        key_pages = sums.live + freed + sums.overhead - self.facts.other_tables
-        left = key_pages * sums.live // max(1, sums.live + freed)
-        return sums.free + max(0, key_pages - max(left, PAGE_BYTES))
+    facts, total = database.file, database.total
+    key_pages = max(facts.used, total.size) - facts.other_tables
+    left = key_pages * total.live_size // max(1, total.size)
+    return facts.file - facts.used + max(0, key_pages - max(left, PAGE_BYTES))
 
 
-def make_report(keys: Keys, samples: Samples, facts: FileFacts, prefix: bytes) -> SpaceReport:
-    """Build the report from sorted histories. The tree and top keys are restricted to `prefix`."""
-    database = Database(keys, samples, facts)
-    total = database.total
-    findings = [*key_findings(database), *page_findings(facts, total.size)]
-    findings.sort(key=lambda each: (each.normal, each.cause in _REMAINDERS, -each.size))
-    situation = Situation(
-        facts,
-        live=total.live_size,
-        history=total.old_size,
-        old_revisions=total.revisions - total.keys + total.deletes,
-        culprits=[each for each in findings if not each.normal],
-        is_kubernetes=2 * len(database.objects) > len(samples),
-    )
-    deleted = sum([history.size for _, history in keys if not history.live_size])
-    shown = [item for item in keys if item[0].startswith(prefix)] if prefix else keys
-    top = nlargest(
-        TOP_KEYS, (item for item in shown if item[1].keys == 1), lambda item: item[1].size
-    )
-    return SpaceReport(
-        facts,
-        Sum(
-            file=facts.file,
-            live=total.size - total.old_size,
-            history=total.old_size - deleted,
-            deleted=deleted,
-            overhead=max(0, facts.used - total.size),
-            free=facts.file - facts.used,
-        ),
-        total.revisions,
-        total.keys,
-        verdict_on(situation),
-        findings,
-        tree(shown, prefix),
-        top,
-        *owner_tables(database),
-        max((each.written for each in database.objects.values()), default=""),
-        keys,
-    )
+def _finding(finding: Finding, file_bytes: int) -> dict[str, Any]:
+    return {
+        "cause": finding.cause.value,
+        "prefix": text_of(finding.prefix),
+        "share": round(finding.size / file_bytes, 3),
+        "size": finding.size,
+        "text": finding.text,
+        "evidence": list(finding.evidence),
+        "compaction_helps": finding.compaction_helps,
+        "compaction_frees": finding.freed,
+        "remedy": "" if finding.normal else finding.remedy,
+        "normal": finding.normal,
+        "writes": finding.writes,
+        "first_revision": finding.first,
+        "last_revision": finding.last,
+    }
+
+
+def _tree(node: Prefix) -> dict[str, Any]:
+    return {
+        "prefix": text_of(node.prefix),
+        "size": node.size,
+        "old_size": node.old_size,
+        "revisions": node.revisions,
+        "keys": node.keys,
+        "is_key": node.is_key,
+        "parts": [_tree(part) for part in node.parts],
+    }

@@ -12,14 +12,15 @@ from contextlib import contextmanager, suppress
 from enum import Enum
 from functools import lru_cache
 from itertools import islice
-from typing import Any, Protocol
+from typing import IO, Any
 
 import lmdb
 import msgspec
 
 from esker.analyzer.changes import BadRow, Change, Row, esker_changes, etcd_changes, main_of
+from esker.analyzer.findings import FileFacts
 from esker.analyzer.truncation import check_complete, digests, is_lmdb
-from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, is_bbolt
+from esker.bbolt.reader import BboltFile, DamagedFile, is_bbolt
 from esker.encryption import is_encrypted
 from esker.mvcc.errors import CorruptionError, NewerFormat
 from esker.mvcc.lmdb.checksums import MANIFEST, MANIFEST_KEY, decode_manifest, unseal_all
@@ -52,57 +53,26 @@ class Half(Enum):
     NEWER = 1
 
 
-class Source(Protocol):
-    """An open database, or one half of it.
-
-    - `compact_revision`: the revision of the last compaction; 0 if there was none.
-    - `leases`: TTL in seconds by lease ID.
-    - `other_tables`: bytes in used pages outside the key table; `lease_table` is a part of that.
-    - `alarms`: the names of the active alarms, sorted.
-    - `is_from_esker`: esker has written it at some time. Its snapshots are in etcd's format.
-    """
-
-    compact_revision: int
-    leases: dict[int, int]
-    other_tables: int
-    lease_table: int
-    alarms: list[str]
-    is_from_esker: bool
-
-    @property
-    def size(self) -> int:
-        """Approximate bytes in use. For an etcd file this includes free pages."""
-
-    def changes(self) -> Iterator[list[Change]]:
-        """Yield batches of changes in revision order."""
-
-    def sizes(self) -> tuple[int, int]:
-        """Return the file size and the bytes in use. Call this after `changes`.
-
-        The bytes in use of two halves add up to those of the whole file.
-        """
-
-
 class EtcdFile:
-    """An etcd snapshot, or `member/snap/db` from a stopped etcd."""
+    """An etcd snapshot, or `member/snap/db` from a stopped etcd. See `Source`."""
 
-    def __init__(self, data: FileBytes, half: Half | None) -> None:
-        self._file = file = BboltFile(data)
+    def __init__(self, opened: IO[bytes], half: Half | None) -> None:
+        self._file = file = BboltFile(opened)
+        self.facts = facts = FileFacts(is_etcd=True)
         meta = dict(file.rows(b"meta"))
-        self.compact_revision = int(_MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0])
-        self.is_from_esker = any(name.startswith(b"esker") for name in file.buckets)
+        facts.compact_revision = _MAIN.unpack_from(meta.get(b"finishedCompactRev", bytes(8)))[0]
+        facts.is_from_esker = any(name.startswith(b"esker") for name in file.buckets)
         pages_before = file.pages_read
-        self.leases = {
+        facts.leases = {
             int.from_bytes(key, "big", signed=True): _ttl(value)
-            for leaf in file.leaves(b"lease")
-            for key, value in leaf.rows
+            for key, value in file.rows(b"lease")
         }
-        self.lease_table = (file.pages_read - pages_before) * file.page_size
-        self.alarms = _alarms(key for key, _ in file.rows(b"alarm"))
+        facts.lease_table = (file.pages_read - pages_before) * file.page_size
+        facts.alarms = _alarms(file.rows(b"alarm"))
         for bucket in file.buckets:
             if bucket not in (b"key", b"meta", b"lease", b"alarm"):
                 list(file.leaves(bucket))  # Read only to count their pages.
-        self.other_tables = file.pages_read * file.page_size
+        facts.other_tables = file.pages_read * file.page_size
         self._leaves = file.leaves(b"key") if half is None else file.halves(b"key")[half.value]
         self._pages_of_older = file.pages_read if half is Half.NEWER else 0
 
@@ -124,10 +94,10 @@ class EtcdFile:
 
 
 class EskerFile:
-    """An esker snapshot or a member's database, read in batches of `rows`."""
+    """An esker snapshot or a member's database, read in batches of `rows`. See `Source`."""
 
     def __init__(self, environment: lmdb.Environment, half: Half | None, rows: int) -> None:
-        self.is_from_esker = True
+        self.facts = facts = FileFacts(is_from_esker=True)
         self._rows = rows
         self._half = half
         self._environment = environment
@@ -141,15 +111,14 @@ class EskerFile:
             stored = None if manifest is None else txn.get(MANIFEST_KEY, db=manifest)
             decode_manifest(stored, environment.path())
             compacted = dict(self._table(txn, b"meta")).get(FINISHED_COMPACTED_REV)
-            self.compact_revision = decode_int(compacted) if compacted else 0
-            self.leases = {
+            facts.compact_revision = decode_int(compacted) if compacted else 0
+            facts.leases = {
                 int.from_bytes(key, "big", signed=True): msgspec.msgpack.decode(value)["TTL"]
                 for key, value in self._table(txn, b"lease")
             }
-            self.other_tables = self._used(txn, names - {b"key"})
-            self.lease_table = self._used(txn, [b"lease"]) - self._used(txn, [])
-            alarms = self._table(txn, b"alarm") if b"alarm" in names else ()
-            self.alarms = _alarms(key for key, _ in alarms)
+            facts.other_tables = self._used(txn, names - {b"key"})
+            facts.lease_table = self._used(txn, [b"lease"]) - self._used(txn, [])
+            facts.alarms = _alarms(self._table(txn, b"alarm") if b"alarm" in names else ())
 
     @property
     def size(self) -> int:
@@ -197,6 +166,17 @@ class EskerFile:
         return int((2 + pages) * stats[0]["psize"])
 
 
+Source = EtcdFile | EskerFile
+"""An open database, or one half of it.
+
+- `facts`: those about the tables other than the keys.
+- `size`: about the bytes in use. For an etcd file, this includes free pages.
+- `changes()` yields batches in revision order.
+- `sizes()`, after that, returns the file size and the bytes in use. Those in use of two halves add
+  up to those of the whole file.
+"""
+
+
 def _ttl(lease: bytes) -> int:
     """Return the TTL in a `leasepb.Lease`."""
     with suppress(Malformed):
@@ -205,9 +185,9 @@ def _ttl(lease: bytes) -> int:
     raise BadRow("the record of a lease is damaged")
 
 
-def _alarms(keys: Iterable[bytes]) -> list[str]:
+def _alarms(rows: Iterable[Row]) -> list[str]:
     """Name the alarms in an alarm table. In both formats, a row's key ends with the alarm type."""
-    return sorted({_ALARMS[key[-1]] for key in keys if key[-1] in _ALARMS})
+    return sorted({_ALARMS[key[-1]] for key, _ in rows if key[-1] in _ALARMS})
 
 
 @contextmanager
@@ -227,7 +207,7 @@ def open_source(path: str, half: Half | None = None) -> Iterator[Source]:
         check_complete(path)
         with open(path, "rb", buffering=0) as file:
             if is_bbolt(head := file.read(_HEAD_BYTES)):
-                yield EtcdFile(FileBytes(file), half)
+                yield EtcdFile(file, half)
                 return
         if is_lmdb(head):
             _check_pages(path, os.stat(path).st_ctime_ns)

@@ -10,7 +10,7 @@ import hashlib
 import os
 from typing import NamedTuple
 
-from esker.bbolt.reader import FileBytes, is_bbolt, newest_meta
+from esker.bbolt.reader import is_bbolt, newest_meta
 from esker.mvcc.errors import CorruptionError
 from esker.mvcc.lmdb.pages import committed_bytes
 from esker.tool_error import ToolError
@@ -38,7 +38,7 @@ def check_complete(path: str) -> None:
     with open(path, "rb", buffering=0) as file:
         head = file.read(_HEAD_BYTES)
         if is_bbolt(head):
-            meta = newest_meta(FileBytes(file))
+            meta = newest_meta(file)
             needed = meta.page_size * meta.page_count if meta else 0
         elif is_lmdb(head):
             needed = _lmdb_bytes(file.fileno())

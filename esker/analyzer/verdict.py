@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from esker.analyzer import advice
 from esker.analyzer.advice import FREE_BYTES, FULL_FRACTION, HISTORY_MAX, Severity
+from esker.analyzer.database import Database
 from esker.analyzer.findings import Cause, FileFacts, Finding
 from esker.objects.units import human_bytes
 from esker.protocol.quota_sizes import DEFAULT_QUOTA_BYTES, NO_QUOTA_BYTES
@@ -41,8 +42,18 @@ class Verdict(NamedTuple):
     culprit: str = ""
     detail: str = ""
 
+    def as_json(self) -> dict[str, str]:
+        severity = self.severity.name.lower() if self.severity else "none"
+        return self._asdict() | {"severity": severity, "fix": self.fix.value}
 
-class Situation(NamedTuple):
+    @classmethod
+    def from_json(cls, fields: dict[str, str]) -> Verdict:
+        severity = None if fields["severity"] == "none" else Severity[fields["severity"].upper()]
+        fix = Fix(fields["fix"])
+        return cls(severity, fix, fields["text"], fields["culprit"], fields["detail"])
+
+
+class Situation:
     """What a verdict is based on.
 
     - `live`, `history`: the bytes of the rows that a compaction would keep, and would delete.
@@ -50,12 +61,14 @@ class Situation(NamedTuple):
     - `culprits`: the findings that are not normal, largest first.
     """
 
-    file: FileFacts
-    live: int
-    history: int
-    old_revisions: int
-    culprits: Sequence[Finding]
-    is_kubernetes: bool
+    def __init__(self, database: Database, findings: Sequence[Finding]) -> None:
+        total = database.total
+        self.file = database.file
+        self.live = total.live_size
+        self.history = total.old_size
+        self.old_revisions = total.revisions - total.keys + total.deletes
+        self.culprits = [each for each in findings if not each.normal]
+        self.is_kubernetes = database.is_kubernetes
 
     def packed(self, row_bytes: int) -> int:
         """Estimate the size of a defragmented file with this much data. Values just over a page
@@ -84,7 +97,8 @@ class Situation(NamedTuple):
         return percent(self.history, self.live + self.history)
 
 
-def verdict_on(situation: Situation) -> Verdict:
+def verdict_on(database: Database, findings: Sequence[Finding]) -> Verdict:
+    situation = Situation(database, findings)
     rules = (
         corrupt,
         stale_alarm,

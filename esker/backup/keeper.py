@@ -35,7 +35,7 @@ from esker.backup.files import (
 )
 from esker.backup.rebuild import snapshot_auth, snapshot_revisions
 from esker.backup.status import Source, Status
-from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
+from esker.bbolt.reader import BboltFile, DamagedFile
 from esker.client import BlockingClient, Error, rpcs
 from esker.snapshots.download import PROBE_SECONDS, download_to, is_corrupt
 from esker.tool_error import ToolError
@@ -178,7 +178,7 @@ class Keeper:
         with tempfile.TemporaryFile() as file:
             now = time.time()
             self._download(source, file)
-            snapshot = BboltFile(FileBytes(file))
+            snapshot = BboltFile(file)
             revision, auth = snapshot_revisions(snapshot)[1], snapshot_auth(snapshot)
             self._wait_for_watch(source, revision)
             self._check_follows(source, snapshot, revision)

@@ -32,7 +32,7 @@ from esker.backup.files import (
 from esker.backup.live_keys import LiveKeys
 from esker.backup.moments import show_time
 from esker.bbolt.layout import Row
-from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
+from esker.bbolt.reader import BboltFile, DamagedFile
 from esker.bbolt.writer import BboltWriter
 from esker.encryption import NO_KEYS, Keys
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
@@ -316,7 +316,7 @@ def open_history(catalog: Catalog, point: Point, reporter: Reporter = SILENT) ->
             for problem in bad.values():
                 reporter.note(f"Warning: {problem}; using other files instead.")
             try:
-                snapshot = BboltFile(FileBytes(copy))
+                snapshot = BboltFile(copy)
                 if snapshot_revisions(snapshot)[1] != plan[0].last:
                     raise DamagedFile("its revision is not the one in its name")
                 yield History(plan[0], snapshot, tail)
@@ -395,7 +395,7 @@ def _later_auth(
         if file.last >= first and file.auth.covers(wanted):
             with tempfile.TemporaryFile() as copy, suppress(BadBackupFile):
                 fetch_snapshot(catalog.destination, file, copy)
-                snapshot = BboltFile(FileBytes(copy))
+                snapshot = BboltFile(copy)
                 return file, {bucket: list(snapshot.rows(bucket)) for bucket in _AUTH_BUCKETS}
     return None
 

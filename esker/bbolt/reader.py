@@ -6,7 +6,7 @@
 >>> writer = BboltWriter(file)
 >>> writer.add_bucket(b"fruit", [(b"apple", b"red"), (b"pear", b"green")])
 >>> writer.finish()
->>> opened = BboltFile(file.getvalue())
+>>> opened = BboltFile(file)
 >>> opened.buckets
 [b'fruit']
 >>> list(opened.leaves(b"fruit"))
@@ -15,10 +15,11 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator
 from itertools import chain, product
 from operator import attrgetter
-from typing import IO, NamedTuple, Protocol
+from typing import IO, NamedTuple
 
 from librt.strings import read_u32_le
 
@@ -47,28 +48,6 @@ DEPTH_MAX = 32
 
 class DamagedFile(Exception):
     """The file is truncated or corrupt. The message names the page and the reason."""
-
-
-class Bytes(Protocol):
-    """A file's contents: `bytes`, an mmap or FileBytes."""
-
-    def __len__(self) -> int: ...
-    def __getitem__(self, part: slice, /) -> bytes: ...
-
-
-class FileBytes:
-    """Slices an unbuffered file on demand, so that memory use does not depend on its size."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        self._file = file
-        self._size = file.seek(0, 2)
-
-    def __len__(self) -> int:
-        return self._size
-
-    def __getitem__(self, part: slice, /) -> bytes:
-        self._file.seek(part.start)
-        return self._file.read(part.stop - part.start)
 
 
 class TreePage(NamedTuple):
@@ -101,11 +80,16 @@ class Meta(NamedTuple):
     root: int
 
 
-def newest_meta(data: Bytes) -> Meta | None:
+def _read(file: IO[bytes], start: int, size: int) -> bytes:
+    file.seek(start)
+    return file.read(size)
+
+
+def newest_meta(file: IO[bytes]) -> Meta | None:
     """Return the newer of the two meta pages, or None if neither is valid."""
     length, found = HEADER.size + META_FIELDS.size + CHECKSUM.size, []
     for number, page_size in product((0, 1), PAGE_SIZES):
-        head = data[number * page_size : number * page_size + length]
+        head = _read(file, number * page_size, length)
         if len(head) < length:
             continue
         fields = head[HEADER.size : -CHECKSUM.size]
@@ -120,23 +104,25 @@ def newest_meta(data: Bytes) -> Meta | None:
 class BboltFile:
     """An open file, which must not change. All methods raise DamagedFile on a corrupt page.
 
+    Pages are read on demand, so memory use does not depend on the file's size.
+
     - `page_size`: in bytes.
     - `page_count`: the number of pages as of the last transaction.
     - `buckets`: the bucket names, sorted.
     - `pages_read`: pages read so far. Once every bucket has been read, the rest are free.
     """
 
-    def __init__(self, data: Bytes) -> None:
-        self._data = data
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
         self.pages_read = 2
-        meta = newest_meta(data)
+        meta = newest_meta(file)
         if meta is None:
             raise DamagedFile("page 0: neither of the two meta pages is valid")
         _, self.page_size, self.page_count, root = meta
         needed = self.page_size * self.page_count
-        if len(data) < needed:
+        if (size := file.seek(0, os.SEEK_END)) < needed:
             raise DamagedFile(
-                f"page {len(data) // self.page_size}: the file ends here, after {len(data)} bytes;"
+                f"page {size // self.page_size}: the file ends here, after {size} bytes;"
                 f" its last transaction needs {needed}"
             )
         self._headers = dict(
@@ -202,14 +188,14 @@ class BboltFile:
         if not 1 < number < self.page_count:
             raise DamagedFile(f"page {number}: another page refers to it, but it does not exist")
         start = number * size
-        data = self._data[start : start + size]
+        data = _read(self._file, start, size)
         self.pages_read += 1
         stored_number, kind, count, overflow = HEADER.unpack_from(data)
         if stored_number != number or number + overflow >= self.page_count:
             raise DamagedFile(f"page {number}: its header is damaged ({data[: HEADER.size].hex()})")
         if overflow:
             self.pages_read += overflow
-            data = self._data[start : start + (overflow + 1) * size]
+            data = _read(self._file, start, (overflow + 1) * size)
         return TreePage(number, kind, count, data)
 
     def _pages(self, roots: Iterable[TreePage], depth: int = 0) -> Iterator[TreePage]:

@@ -13,18 +13,19 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from esker.analyzer.analysis import count_keys
+from esker.analyzer.analysis import count_keys, read_database
+from esker.analyzer.database import Database
 from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, comparable
 from esker.analyzer.prefixes import Keys
-from esker.analyzer.report_json import json_of
+from esker.analyzer.report import make_report
 from esker.backup.catalog import Catalog
 from esker.backup.moments import Moment
 from esker.backup.rebuild import write_snapshot
 from esker.backup.times import revision_at
 from esker.client import BlockingClient, Unimplemented, rpcs
 from esker.ctl.progress import TERMINAL
-from esker.doctor.space_report import etcd_settings, file_report, member_report
+from esker.doctor.space_report import etcd_settings, member_report
 from esker.encryption import Keys as BackupKeys
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import RangeRequest
@@ -62,8 +63,13 @@ def read_present(
         with suppress(Unimplemented):
             return member_report(client, prefix, TERMINAL), _read_keys(path)
         settings = etcd_settings(client)
-    report = file_report(path, prefix, TERMINAL, settings)
-    return json_of(report), comparable(report.histories, report.facts)
+    database = _read_database(path, prefix, settings)
+    return make_report(database, prefix), comparable(database.keys, database.file)
+
+
+def _read_database(path: str, prefix: bytes, settings: Settings) -> Database:
+    with TERMINAL.counting("analyzing", in_bytes=True) as progress:
+        return read_database(path, prefix, progress.reach, settings)
 
 
 def _read_keys(path: str, revision: int = 0) -> Keys:
@@ -72,8 +78,8 @@ def _read_keys(path: str, revision: int = 0) -> Keys:
 
 
 def from_file(path: str, present: Present) -> Earlier:
-    old = file_report(path, b"", TERMINAL, Settings())
-    keys, facts = comparable(old.histories, old.facts), old.facts
+    old = _read_database(path, b"", Settings())
+    keys, facts = comparable(old.keys, old.file), old.file
     if facts.last_revision > present.report["last_revision"]:
         raise ToolError(
             f"{path} is at revision {facts.last_revision}, after revision"

@@ -13,8 +13,6 @@ from typing import Any
 
 from esker.analyzer.analysis import analyze
 from esker.analyzer.findings import Settings
-from esker.analyzer.report import SpaceReport
-from esker.analyzer.report_json import json_of
 from esker.client import BlockingClient, Error, Unimplemented, rpcs
 from esker.client.probes import read_page, reported_quota
 from esker.node.api.timeline import Timeline
@@ -32,10 +30,10 @@ def cluster_report(client: BlockingClient, prefix: bytes, reporter: Reporter) ->
         return member_report(client, prefix, reporter)
     settings = etcd_settings(client)
     with temporary_snapshot(client, reporter) as path:
-        return json_of(file_report(path, prefix, reporter, settings))
+        return file_report(path, prefix, reporter, settings)
 
 
-def file_report(path: str, prefix: bytes, reporter: Reporter, settings: Settings) -> SpaceReport:
+def file_report(path: str, prefix: bytes, reporter: Reporter, settings: Settings) -> dict[str, Any]:
     """Return the report on a file or a data directory. Raises ToolError."""
     with reporter.counting("analyzing", in_bytes=True) as progress:
         return analyze(path, prefix, progress.reach, settings)

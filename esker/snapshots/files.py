@@ -14,7 +14,7 @@ from typing import IO, NamedTuple
 import google_crc32c
 
 from esker.analyzer.truncation import check_complete, digests
-from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes
+from esker.bbolt.reader import BboltFile, DamagedFile
 from esker.encryption import Keys, chunks_of, is_encrypted
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.files import read_file
@@ -220,7 +220,7 @@ def _read_etcd_contents(path: str) -> Contents:
 
     with open(path, "rb", buffering=0) as file:
         try:
-            opened = BboltFile(FileBytes(file))
+            opened = BboltFile(file)
             crc = reduce(google_crc32c.extend, chunks(), 0)
             meta = dict(opened.rows(b"meta"))
         except (DamagedFile, struct.error) as error:

@@ -12,6 +12,7 @@ import random
 import re
 from collections import deque
 from collections.abc import Callable, Iterator
+from io import BytesIO
 from itertools import count, takewhile
 from pathlib import Path
 
@@ -95,7 +96,7 @@ class Workload:
     """The writes of a large cluster: renewals, heartbeats, Events, and pods that come and go."""
 
     def __init__(self) -> None:
-        snapshot = BboltFile(read("k8s-healthy"))
+        snapshot = BboltFile(BytesIO(read("k8s-healthy")))
         self._lease = Template(snapshot, b"/registry/leases/kube-node-lease/")
         self._node = Template(snapshot, b"/registry/minions/")
         self._event = Template(snapshot, b"/registry/events/shop/web-")

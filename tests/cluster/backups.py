@@ -9,6 +9,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Iterable
+from io import BytesIO
 from itertools import cycle
 from pathlib import Path
 from typing import Any, Self
@@ -107,7 +108,7 @@ class BackupProcess:
 def keys_in(snapshot: Path) -> State:
     """The live keys of a file in etcd's format."""
     state: State = {}
-    for leaf in BboltFile(snapshot.read_bytes()).leaves(b"key"):
+    for leaf in BboltFile(BytesIO(snapshot.read_bytes())).leaves(b"key"):
         for position, message in leaf.rows:
             kv = reader(EtcdKeyValue)(message)
             if is_tombstone(position):

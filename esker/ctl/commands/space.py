@@ -15,7 +15,6 @@ from esker.analyzer.advice import FULL_FRACTION
 from esker.analyzer.explain import explain
 from esker.analyzer.findings import Settings
 from esker.analyzer.growth import Earlier, add_growth
-from esker.analyzer.report_json import json_of
 from esker.backup.moments import Moment, parse_moment
 from esker.backup.times import read_timeline
 from esker.client import Error, NoSpace
@@ -94,7 +93,7 @@ def space(
         elif client:
             report = cluster_report(client, os.fsencode(prefix), TERMINAL)
         else:
-            report = json_of(file_report(file, os.fsencode(prefix), TERMINAL, settings))
+            report = file_report(file, os.fsencode(prefix), TERMINAL, settings)
         timeline = read_timeline(None if path else new_client(), backup)
         add_times(report, timeline)
         if start:

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from esker.analyzer.analysis import Progress, analyze
-from esker.analyzer.report_json import json_of
 from esker.client import (
     BlockingClient,
     Call,
@@ -119,7 +118,7 @@ class ClusterSource:
         if fresh or not os.path.exists(self._snapshot):
             download(self._patient, f"{self._snapshot}.part")
             os.replace(f"{self._snapshot}.part", self._snapshot)
-        return json_of(analyze(self._snapshot, prefix, progress, etcd_settings(self._client)))
+        return analyze(self._snapshot, prefix, progress, etcd_settings(self._client))
 
 
 def _is_esker(client: BlockingClient) -> bool:

@@ -10,7 +10,6 @@ from typing import Any, NoReturn
 import lmdb
 
 from esker.analyzer.analysis import analyze
-from esker.analyzer.report_json import json_of
 from esker.analyzer.source import open_source
 from esker.client import Unimplemented, rpcs
 from esker.client.transport.statuses import error_of
@@ -54,7 +53,7 @@ class SnapshotSource:
             fail(f"cannot open a copy of {path} in {scratch}: {error}")
         name = os.path.basename(path)
         self.about = About("file", name, revision=store.current_rev, compacted=store.compact_rev)
-        reports = Reports(lambda prefix, _, progress: json_of(analyze(path, prefix, progress)))
+        reports = Reports(lambda prefix, _, progress: analyze(path, prefix, progress))
         self.handlers: dict[rpcs.Rpc[Any, Any], Handler] = {
             rpcs.RANGE: partial(_read, self._range),
             rpcs.TXN: partial(_read, self._txn),

@@ -38,7 +38,7 @@ _PARTS = {
 
 
 def show_report(report: Mapping[str, Any]) -> None:
-    """Print a report from `json_of` or from a member."""
+    """Print a report from `make_report` or from a member."""
     emit(simple=_report(report), json=lambda: report, fields=_fields(report))
 
 

@@ -16,7 +16,7 @@ from itertools import chain
 import lmdb
 import msgspec
 
-from esker.bbolt.reader import BboltFile, DamagedFile, FileBytes, Leaf, is_bbolt
+from esker.bbolt.reader import BboltFile, DamagedFile, Leaf, is_bbolt
 from esker.bbolt.writer import PAGE_SIZE, BboltWriter, pages_for
 from esker.mvcc.backend import KEY
 from esker.mvcc.errors import CorruptionError, NewerFormat
@@ -113,7 +113,7 @@ def open_etcd_file(path: str) -> Iterator[BboltFile]:
     """Open etcd's file. A DamagedFile in the `with` block becomes a ConversionError."""
     with open(path, "rb", buffering=0) as file:
         try:
-            yield BboltFile(FileBytes(file))
+            yield BboltFile(file)
         except DamagedFile as error:
             raise ConversionError(f"{path} is damaged: {error}") from error
         except lmdb.Error as error:

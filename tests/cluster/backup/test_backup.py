@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
+from io import BytesIO
 from pathlib import Path
 
 import pytest
@@ -592,7 +593,7 @@ def test_users_are_followed_with_a_client_certificate(
         ok(*command.split(), *root, at=at)
         ok("backup", "verify", backup.destination, *root, at=at)
         ok("backup", "restore", backup.destination, str(tmp_path / command), at="")
-        return BboltFile((tmp_path / command).read_bytes())
+        return BboltFile(BytesIO((tmp_path / command).read_bytes()))
 
     with new_backup(tmp_path, cluster, *root) as backup:
         backup.wait_for(1)
@@ -640,7 +641,7 @@ def test_every_lease_is_looked_up_eventually(new_servers: NewServers, tmp_path: 
         time.sleep(1)  # Leave the CPU to the lookups.
         catalog = Catalog.read(backup.destination)
         write_snapshot(catalog, catalog.locate(None), str(file), bump=0, lease_ttl=1)
-        rows = BboltFile(file.read_bytes()).rows(b"lease")
+        rows = BboltFile(BytesIO(file.read_bytes())).rows(b"lease")
         ttls = [reader(EtcdLease)(row).TTL for _, row in rows]
         assert len(ttls) == len(leases)
         return ttls.count(999_999)

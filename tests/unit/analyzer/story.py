@@ -53,6 +53,10 @@ class Story:
         kept = [change for change in newest.values() if change[2] is not None]
         self.changes = sorted(kept) + [each for each in self.changes if each[0] > last]
 
+    @property
+    def size(self) -> int:
+        return sum(change[4] for change in self.changes)
+
     def histories(self) -> Histories:
         histories = Histories()
         histories.add(self.changes)

@@ -7,31 +7,38 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from esker.analyzer import analysis, samples
+from esker.analyzer.database import Database
 from esker.analyzer.findings import Cause, FileFacts, Finding, Settings
 from esker.analyzer.groups import shape
-from esker.analyzer.report import SpaceReport, make_report
-from esker.analyzer.verdict import Fix
+from esker.analyzer.report import findings_of
+from esker.analyzer.verdict import Fix, Verdict, verdict_on
 from tests.examples import examples
 from tests.unit.analyzer.story import Story
 
 DAY = 24 * 3600
 
 
-def report(story: Story, known: Settings | None = None, **facts: Any) -> SpaceReport:
-    histories = story.histories()
-    keys, size = histories.items(), histories.size
+class Judged(NamedTuple):
+    findings: list[Finding]
+    verdict: Verdict
+
+
+def report(story: Story, known: Settings | None = None, **facts: Any) -> Judged:
+    keys, size = story.histories().items(), story.size
     facts = {"is_etcd": True, "compact_revision": story.compacted, **facts}
     file = FileFacts(size, size, 2, story.revision, leases=story.leases, **facts)
     file.settings = known or Settings()
     file.used_leases = {history.lease for _, history in keys}
-    return make_report(keys, samples.collect([story.changes], samples.choose(keys)), file, b"")
+    database = Database(keys, samples.collect([story.changes], samples.choose(keys)), file)
+    found = findings_of(database)
+    return Judged(found, verdict_on(database, found))
 
 
 def findings(story: Story, known: Settings | None = None, **facts: Any) -> list[Finding]:
@@ -44,7 +51,7 @@ def causes(story: Story, known: Settings | None = None, **facts: Any) -> list[Fi
 
 def causes_when_full(story: Story, **facts: Any) -> list[Finding]:
     """The causes if the database has reached its quota in spite of compactions."""
-    return causes(story, Settings(story.histories().size, auto_compaction=True), **facts)
+    return causes(story, Settings(story.size, auto_compaction=True), **facts)
 
 
 def heartbeat_with_equal_values(story: Story) -> None:
@@ -272,9 +279,10 @@ def test_multiple_passes_give_the_same_report(
 
     def essence() -> object:
         report = analysis.analyze(path, prefix, lambda *_: None)
-        found = [(each.cause, each.size, each.prefix) for each in report.findings]
-        largest = [each.size for _, each in report.top_keys]
-        return report.sums, report.keys, report.revisions, report.tree.size, found, largest
+        found = [(each["cause"], each["size"], each["prefix"]) for each in report["findings"]]
+        largest = [each["size"] for each in report["top_keys"]]
+        sums = ("file", "live", "history", "deleted", "overhead", "free", "keys", "revisions")
+        return [report[name] for name in sums], report["tree"]["size"], found, largest
 
     expected = essence()
     monkeypatch.setattr(analysis, "KEYS_MAX", 100)
@@ -399,7 +407,7 @@ def test_auto_compaction_is_recommended_only_if_nothing_compacts(
 def test_history_that_makes_way_for_writes_needs_nothing() -> None:
     story = Story()
     counter(story)
-    size = story.histories().size
+    size = story.size
     found = report(story, Settings(size, True, reclaimable=size // 2), is_etcd=False)
     assert found.verdict.fix is Fix.NONE
     assert all(each.normal for each in found.findings)
@@ -408,7 +416,7 @@ def test_history_that_makes_way_for_writes_needs_nothing() -> None:
 def test_a_compaction_long_ago_does_not_count() -> None:
     story = Story()
     counter(story)
-    quota = Settings(2 * story.histories().size)
+    quota = Settings(2 * story.size)
     assert report(story, quota, compact_revision=2).verdict.fix is Fix.COMPACTION
 
 
@@ -475,7 +483,7 @@ def test_findings_cover_every_byte_once(
         for value in [first, second] * times:
             story.delete("".join(parts)) if value is None else story.put("".join(parts), value)
     found = findings(story, alarms=["NOSPACE"] if is_full else [])
-    assert sum(each.size for each in found) == story.histories().size
+    assert sum(each.size for each in found) == story.size
     assert all(each.text.isprintable() for each in found)
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from esker.analyzer import analysis
 from esker.analyzer.analysis import analyze
+from esker.analyzer.report import make_report
 from esker.analyzer.source import open_source
 from esker.bbolt.writer import BboltWriter
 from esker.mvcc.lmdb.checksums import Tables
@@ -85,10 +86,13 @@ def test_two_processes_give_the_same_report_as_one(
     if converted:
         to_esker(path, path + ".esker", lambda *_: None)
         path += ".esker"
-    one = analysis.analyze(path, b"", lambda *_: None)
+    one = analysis.read_database(path, b"", lambda *_: None)
     monkeypatch.setattr(analysis, "PARALLEL_BYTES_MIN", 0)
-    assert analysis.analyze(path, b"", lambda *_: None) == one
-    assert one.findings
+    two = analysis.read_database(path, b"", lambda *_: None)
+    assert (two.keys, two.file) == (one.keys, one.file)
+    report = make_report(one, b"")
+    assert make_report(two, b"") == report
+    assert report["findings"]
 
 
 def test_a_damaged_etcd_row_is_reported(tmp_path: Path) -> None:
@@ -107,7 +111,7 @@ def test_defragmentation_never_reclaims_the_whole_file(tmp_path: Path) -> None:
         story.put(f"key{number}", bytes(1000))
         story.delete(f"key{number}")
     report = analyze(story.file(tmp_path / "full"), b"", lambda done, total: None)
-    assert abs(report.sums.file - report.defragmentation_frees - empty.sums.file) <= 4096
+    assert abs(report["file"] - report["defragmentation_frees"] - empty["file"]) <= 4096
 
 
 @pytest.mark.parametrize("digest", [b"", bytes(32)])

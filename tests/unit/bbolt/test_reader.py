@@ -24,7 +24,7 @@ def written() -> bytes:
 
 
 def rows(data: bytes, bucket: bytes = b"key") -> list[tuple[bytes, bytes]]:
-    return [row for leaf in BboltFile(data).leaves(bucket) for row in leaf.rows]
+    return [row for leaf in BboltFile(BytesIO(data)).leaves(bucket) for row in leaf.rows]
 
 
 def changed(data: bytes, at: int, text: bytes) -> bytes:
@@ -34,7 +34,7 @@ def changed(data: bytes, at: int, text: bytes) -> bytes:
 def test_an_etcd_file() -> None:
     data = read("mixed-3.6")
     assert is_bbolt(data[:100])
-    file = BboltFile(data)
+    file = BboltFile(BytesIO(data))
     assert file.buckets == [
         *(b"alarm", b"auth", b"authRoles", b"authUsers", b"cluster", b"key", b"lease"),
         *(b"members", b"members_removed", b"meta"),
@@ -49,7 +49,7 @@ def test_the_other_meta_page_is_used_when_one_is_damaged() -> None:
     data = written()
     assert rows(changed(data, 40, b"x")) == rows(changed(data, PAGE + 40, b"x")) == ROWS
     with pytest.raises(DamagedFile, match=r"page 0: .*meta pages"):
-        BboltFile(changed(changed(data, 40, b"x"), PAGE + 40, b"x"))
+        BboltFile(BytesIO(changed(changed(data, 40, b"x"), PAGE + 40, b"x")))
 
 
 def test_the_newer_transaction_wins() -> None:
@@ -79,7 +79,7 @@ def test_damaged_pages_are_named(at: int, text: bytes, reason: str) -> None:
 
 def test_pages_that_refer_to_each_other() -> None:
     data = written()
-    root = BboltFile(data).page_count - 2
+    root = BboltFile(BytesIO(data)).page_count - 2
     child = root * PAGE + 16 + 8
     for place, number, reason in [
         (0, root, f"page {root}: it is one of its own children"),

@@ -31,7 +31,7 @@ def write(**buckets: Rows) -> BboltFile:
     for name, rows in buckets.items():
         writer.add_bucket(name.encode(), rows)
     writer.finish()
-    return BboltFile(file.getvalue())
+    return BboltFile(file)
 
 
 @pytest.mark.parametrize("rows", TREES.values(), ids=TREES)
@@ -70,4 +70,4 @@ def test_a_file_of_known_size_is_written_without_seeking(name: str) -> None:
     writer.add_bucket(b"b", rows[5:])
     writer.finish()
     assert len(file.getvalue()) == pages * 4096
-    assert list(BboltFile(file.getvalue()).rows(b"b")) == rows
+    assert list(BboltFile(BytesIO(file.getvalue())).rows(b"b")) == rows

@@ -186,7 +186,7 @@ def test_a_bump_passes_the_generations_that_were_not_chosen(backup: Backup) -> N
     backup.fill()
     Backup(backup.path, start=100).add_changes(1060, 1070)
     _, file = restore(backup, "--generation", backup.generation, "--bump-revision=1000")
-    assert snapshot_revisions(BboltFile(file.read_bytes())) == (2070, 2070)
+    assert snapshot_revisions(BboltFile(BytesIO(file.read_bytes()))) == (2070, 2070)
 
 
 def truncate(path: Path) -> None:
@@ -281,7 +281,7 @@ def test_a_restore_is_bumped_past_the_whole_backup(
     file = backup.path.parent / "restored.db"
     assert run(["backup", "restore", str(backup.path), str(file), "--to=15", *flags]) == 0
     assert ("was bumped" in capsys.readouterr().out) == (not flags)
-    assert snapshot_revisions(BboltFile(file.read_bytes())) == expected
+    assert snapshot_revisions(BboltFile(BytesIO(file.read_bytes()))) == expected
     assert sorted(kv.mod_revision for kv in keys_in(file).values()) == list(range(9, 16))
 
 
@@ -435,7 +435,7 @@ def test_a_lease_may_have_been_renewed_since_its_checkpoint() -> None:
 
 def ttl_after_restore(backup: Backup, *flags: str) -> int:
     _, file = restore(backup, *flags)
-    (leaf,) = BboltFile(file.read_bytes()).leaves(b"lease")
+    (leaf,) = BboltFile(BytesIO(file.read_bytes())).leaves(b"lease")
     file.unlink()
     return reader(EtcdLease)(leaf.rows[0][1]).TTL
 
@@ -452,7 +452,7 @@ def auth_after_restore(backup: Backup, *flags: str) -> Auth | None:
     code, file = restore(backup, *flags)
     if code:
         return None
-    auth = snapshot_auth(BboltFile(file.read_bytes()))
+    auth = snapshot_auth(BboltFile(BytesIO(file.read_bytes())))
     file.unlink()
     return auth
 
@@ -562,7 +562,7 @@ def test_a_restore_has_the_quota_of_its_point(backup: Backup, to: int, quota: by
     backup.add_changes(10, 20, quota=5_000_000)
     backup.add_changes(20, 30, quota=0)
     _, file = restore(backup, f"--to={to}")
-    assert dict(BboltFile(file.read_bytes()).rows(b"eskerCluster")).get(b"quota") == quota
+    assert dict(BboltFile(BytesIO(file.read_bytes())).rows(b"eskerCluster")).get(b"quota") == quota
 
 
 def test_a_later_snapshot_confirms_no_users(backup: Backup) -> None:

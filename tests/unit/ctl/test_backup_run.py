@@ -115,7 +115,9 @@ def test_a_snapshot_that_cannot_be_compared(
 ) -> None:
     """It is not stored, since it would make the older files expire."""
     new = backup.add_snapshot(60)
-    snapshot = BboltFile(zstandard.ZstdDecompressor().stream_reader(new.read_bytes()).read())
+    snapshot = BboltFile(
+        BytesIO(zstandard.ZstdDecompressor().stream_reader(new.read_bytes()).read())
+    )
     new.unlink(), backup.add_changes(1, 60)
     fault(backup.add_snapshot(1), monkeypatch)
     monkeypatch.setattr("esker.backup.status.PATIENCE_SECONDS", patience)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from contextlib import suppress
 from functools import partial
+from io import BytesIO
 from pathlib import Path
 
 import pytest
@@ -60,7 +61,7 @@ def log_in(client: Client, name: str) -> None:
 
 
 def has_finished_compacting(client: Client) -> bool:
-    leaves = BboltFile(b"".join(client.snapshot())).leaves(b"meta")
+    leaves = BboltFile(BytesIO(b"".join(client.snapshot()))).leaves(b"meta")
     meta = dict(row for leaf in leaves for row in leaf.rows)
     return meta.get(b"finishedCompactRev") == meta[b"scheduledCompactRev"]
 

@@ -8,6 +8,7 @@ import shutil
 import threading
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -64,7 +65,7 @@ async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
 
 
 async def test_a_snapshot_has_the_writes_that_were_not_committed_yet(rig: Rig) -> None:
-    (leaf,) = BboltFile(await rig.download()).leaves(b"key")
+    (leaf,) = BboltFile(BytesIO(await rig.download())).leaves(b"key")
     assert [value.endswith(VALUE) for _, value in leaf.rows] == [True]
 
 
@@ -92,13 +93,13 @@ async def test_the_first_piece_comes_before_the_rows_are_read(rig: Rig) -> None:
         rest = b"".join([piece async for piece, _ in pieces])
     assert len(rest) == left + 32
     assert hashlib.sha256(first + rest[:-32]).digest() == rest[-32:]
-    assert len(list(BboltFile(first + rest).rows(b"key"))) == 41
+    assert len(list(BboltFile(BytesIO(first + rest)).rows(b"key"))) == 41
 
 
 async def test_a_snapshot_has_hardly_any_free_pages(rig: Rig) -> None:
     """etcd counts them against its quota. Each of these values takes a page of its own in LMDB."""
     rig.fill(1000, 1970)
-    file = BboltFile(await rig.download())
+    file = BboltFile(BytesIO(await rig.download()))
     assert max(len(leaf.rows) for leaf in file.leaves(b"key")) <= 3
     assert file.page_count - file.pages_read < 20
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from io import BytesIO
 from pathlib import Path
 
 import google_crc32c
@@ -28,7 +29,9 @@ def no_progress(done: int, left: int) -> None:
 
 
 def rows(path: Path, bucket: bytes) -> list[tuple[bytes, bytes]]:
-    return [row for leaf in BboltFile(path.read_bytes()).leaves(bucket) for row in leaf.rows]
+    return [
+        row for leaf in BboltFile(BytesIO(path.read_bytes())).leaves(bucket) for row in leaf.rows
+    ]
 
 
 def addresses(path: Path) -> dict[bytes, list[str]]:
@@ -70,7 +73,7 @@ def test_round_trip(name: str, tmp_path: Path) -> None:
 
 def test_damaged_rows_are_rejected(tmp_path: Path) -> None:
     data = read("lock-3.6")
-    leaf = next(leaf for leaf in BboltFile(data).leaves(b"key") if len(leaf.rows) > 9)
+    leaf = next(leaf for leaf in BboltFile(BytesIO(data)).leaves(b"key") if len(leaf.rows) > 9)
     damaged = tmp_path / "damaged"
     for good, bad, reason in [
         (leaf.rows[3][0], leaf.rows[3][0].replace(b"_", b"-"), "invalid row key"),
