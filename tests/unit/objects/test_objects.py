@@ -23,6 +23,7 @@ from esker.objects.writers import writer_of
 from tests.etcd_snapshots import unpack
 from tests.examples import examples
 from tests.unit.objects.kubernetes_values import field, protobuf
+from tests.unit.objects.make_schema import generate
 
 WEB = b"/registry/deployments/shop/web"
 Stored = dict[bytes, list[bytes]]
@@ -222,7 +223,7 @@ def test_objects_of_any_shape_never_raise(old: Any, new: Any) -> None:
 @pytest.mark.compat
 def test_the_table_agrees_with_the_installed_api_server() -> None:
     program = os.environ.get("KUBE_APISERVER") or pytest.skip("KUBE_APISERVER is not set")
-    generated = {line.split()[0]: line for line in schema.generate(Path(program).read_bytes())}
+    generated = {line.split()[0]: line for line in generate(Path(program).read_bytes())}
     if not generated:
         pytest.skip("kube-apiserver 1.35 and later embed no descriptors")
     for name in ("core.v1.Pod", "core.v1.Event", "apps.v1.DeploymentSpec", schema.OBJECT_META):
