@@ -19,11 +19,10 @@ from esker.backup.files import (
     File,
     cluster_of,
     epoch_of,
-    fetch_changes,
     list_files,
     list_generations,
     parse_name,
-    unpack_changes,
+    read_changes,
 )
 from esker.backup.moments import Moment, show_time
 from esker.encryption import NO_KEYS, Keys
@@ -57,6 +56,10 @@ class Generation:
         return cls(name, sorted(list_files(destination, name, SNAPSHOTS)), changes)
 
     @property
+    def files(self) -> list[File]:
+        return self.snapshots + self.changes
+
+    @property
     def cluster_id(self) -> int:
         return cluster_of(self.name)
 
@@ -67,12 +70,12 @@ class Generation:
     @property
     def extent(self) -> Span:
         """What the files cover from the first to the last, ignoring any gaps."""
-        return _extent(self.snapshots + self.changes)
+        return _extent(self.files)
 
     @property
     def current_at(self) -> float:
         """When it was last up to date, in Unix seconds; 0 if never."""
-        return max((f.time for f in self.snapshots + self.changes if not f.late), default=0)
+        return max((f.time for f in self.files if not f.late), default=0)
 
     @property
     def last_changes(self) -> File | None:
@@ -152,7 +155,7 @@ class Generation:
     def time_of(self, revision: int) -> float:
         """Return when `revision` was backed up."""
         # Later files count only if none has the revision, since the clock may have stepped back.
-        files = sorted(file for file in self.snapshots + self.changes if file.last >= revision)
+        files = sorted(file for file in self.files if file.last >= revision)
         holding = [file for file in files if file.after < revision or file.last == revision]
         return min(file.time for file in holding or files[:1])
 
@@ -315,7 +318,7 @@ class Catalog:
         if following is None:
             return f"the changes after revision {reached} are missing"
         try:
-            name = unpack_changes(following, fetch_changes(self.destination, following)).previous
+            name = read_changes(self.destination, following).previous
         except (BadBackupFile, MissingKey) as error:
             return f"the changes after revision {reached} are missing, and {error}"
         return f"{name} is missing (the gap is from revision {reached + 1} to {following.after})"
@@ -337,7 +340,7 @@ class Catalog:
             return self.describe_gap(generation, earlier[-1].last)
         # The files after a snapshot name it, once its upload has finished.
         named = (
-            unpack_changes(file, fetch_changes(self.destination, file)).snapshot
+            read_changes(self.destination, file).snapshot
             for file in generation.changes
             if file.last >= point.revision
         )
@@ -386,10 +389,8 @@ def _including(generations: list[Generation], moment: Moment | None) -> list[Gen
 def _without_later_states(point: Point, at: float) -> Point:
     """Users and roles change without a revision, so one revision can have several states."""
     generation, revision = point
-    files = generation.snapshots + generation.changes
-    earlier = generation.without(
-        {f.name for f in files if f.after == f.last and f.time > at and f.last == revision}
-    )
+    later = {f.name for f in generation.files if f.after == f.last == revision and f.time > at}
+    earlier = generation.without(later)
     return Point(earlier, revision) if earlier.plan(revision) else point
 
 

@@ -23,7 +23,7 @@ import struct
 import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import IO, NamedTuple
+from typing import NamedTuple
 
 from esker.backup.catalog import Catalog, Point, latest_restorable
 from esker.backup.destination import Destination
@@ -76,7 +76,7 @@ def find_discontinuity(catalog: Catalog, member: BlockingClient, *, restarted: b
         return ""
     with tempfile.TemporaryFile() as spool:
         with open_history(catalog, point) as history:
-            known = LiveKeys(spool, summarize(history.rows(), _pack_version))
+            known = summarize(spool, history.rows(), _pack_version)
         try:
             return _compare(known, point, member, point.revision, restarted=restarted)
         except Compacted:
@@ -90,20 +90,13 @@ def compare_with_snapshot(catalog: Catalog, point: Point, snapshot: BboltFile) -
     """
     with tempfile.TemporaryFile() as spool:
         with open_history(catalog, point) as history:
-            replayed = live_digests(spool, history.rows())
-        actual = live_digests(spool, snapshot_changes(snapshot))
+            replayed = summarize(spool, history.rows(), digest)
+        actual = summarize(spool, snapshot_changes(snapshot), digest)
         return describe_difference(replayed, actual, "the backup")
 
 
-def live_digests(spool: IO[bytes], rows: Iterable[tuple[bytes, bytes, bytes]]) -> LiveKeys:
-    """Return a digest of each live key's value, revisions, version and lease.
-
-    `rows` are (row key, key, message) in revision order.
-    """
-    return LiveKeys(spool, summarize(rows, digest))
-
-
 def digest(message: bytes) -> bytes:
+    """Summarize a key's value, revisions, version and lease."""
     return hashlib.sha256(message).digest()[:12]
 
 

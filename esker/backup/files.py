@@ -188,6 +188,11 @@ def pack_changes(
     return f"{generation}/{CHANGES}/{name}", data
 
 
+def read_changes(destination: Destination, file: File) -> Changes:
+    """Raises as `fetch_changes` and `unpack_changes` do."""
+    return unpack_changes(file, fetch_changes(destination, file))
+
+
 def fetch_changes(destination: Destination, file: File) -> bytes:
     """Download, verify and decrypt a change file, for `unpack_changes`.
 

@@ -280,7 +280,7 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
     """
     names = [name for name in list_generations(destination) if epoch_of(name) == epoch_of(current)]
     generations, now = [Generation.read(destination, name) for name in names], time.time()
-    recent = (f for g in generations for f in g.snapshots + g.changes if cutoff < f.time <= now)
+    recent = (f for g in generations for f in g.files if cutoff < f.time <= now)
     # A snapshot that follows a recent file is recent too, whatever the clock said.
     oldest_needed = min((file.last for file in recent), default=math.inf)
     bases = {}
@@ -288,7 +288,7 @@ def delete_expired(destination: Destination, current: str, cutoff: float) -> Non
         if old := [f for f in each.snapshots if f.time <= cutoff and f.last <= oldest_needed]:
             bases[each.name] = max(old)
     for generation in generations:
-        files = generation.snapshots + generation.changes
+        files = generation.files
         is_superseded = any(
             all(_precedes(file, bases[other.name]) for file in files)
             for other in generations

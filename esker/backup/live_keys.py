@@ -74,11 +74,13 @@ class LiveKeys:
 
 
 def summarize(
-    rows: Iterable[tuple[bytes, bytes, bytes]], summary: Callable[[bytes], bytes]
-) -> Iterator[tuple[bytes, bytes | None]]:
-    """Turn (row key, key, message) into changes whose values are the summaries of the messages."""
-    for position, key, message in rows:
-        yield key, None if is_tombstone(position) else summary(message)
+    spool: IO[bytes], rows: Iterable[tuple[bytes, bytes, bytes]], summary: Callable[[bytes], bytes]
+) -> LiveKeys:
+    """Return the summary of each live key's message. `rows` are (row key, key, message) in revision
+    order.
+    """
+    changes = ((key, None if is_tombstone(at) else summary(message)) for at, key, message in rows)
+    return LiveKeys(spool, changes)
 
 
 def side_by_side(

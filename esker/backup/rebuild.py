@@ -27,6 +27,7 @@ from esker.backup.files import (
     File,
     fetch_changes,
     fetch_snapshot,
+    read_changes,
     unpack_changes,
 )
 from esker.backup.live_keys import LiveKeys
@@ -160,7 +161,7 @@ class Tail:
             if len(found) == len(unknown):
                 break
             with suppress(BadBackupFile):  # The point does not depend on this file.
-                contents = unpack_changes(file, fetch_changes(destination, file))
+                contents = read_changes(destination, file)
                 found = {k: ttl for k, ttl in contents.ttls.items() if k in unknown} | found
         return found
 
@@ -417,7 +418,7 @@ def last_confirmed(catalog: Catalog, point: Point) -> Point:
     ]
     for file in sorted(files, key=lambda file: (file.last, file.time), reverse=True):
         try:
-            contents = unpack_changes(file, fetch_changes(destination, file))
+            contents = read_changes(destination, file)
         except BadBackupFile as error:
             rest = generation.without([file.name])
             if not rest.plan(point.revision):
@@ -436,7 +437,7 @@ def _confirmation(
     files = [file for file in generation.changes if file.last >= revision]
     for file in sorted(files, key=lambda file: (file.last, file.time)):
         with suppress(BadBackupFile):
-            contents = unpack_changes(file, fetch_changes(destination, file))
+            contents = read_changes(destination, file)
             if contents.auth_confirmed:
                 return contents if _confirms(contents, revision) else None
     return None

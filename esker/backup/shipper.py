@@ -39,11 +39,10 @@ from esker.backup.files import (
     Changes,
     cluster_of,
     epoch_of,
-    fetch_changes,
     new_generation,
     pack_changes,
+    read_changes,
     require_keys,
-    unpack_changes,
 )
 from esker.backup.status import Source, Status
 from esker.client import (
@@ -382,7 +381,7 @@ class Shipper:
         if file is None:
             return None
         try:
-            last = unpack_changes(file, fetch_changes(self._destination, file))
+            last = read_changes(self._destination, file)
         except (BadBackupFile, DestinationError) as error:
             if isinstance(error, DestinationError) and self._status.may_retry_reading():
                 raise

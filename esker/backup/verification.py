@@ -29,7 +29,6 @@ from esker.backup.continuity import (
     describe_epochs,
     describe_gap_after,
     digest,
-    live_digests,
 )
 from esker.backup.destination import Destination
 from esker.backup.errors import BackupError, BadBackupFile, MissingKey
@@ -37,12 +36,11 @@ from esker.backup.files import (
     UNKNOWN_AUTH,
     Auth,
     File,
-    fetch_changes,
     fetch_snapshot,
+    read_changes,
     require_keys,
-    unpack_changes,
 )
-from esker.backup.live_keys import LiveKeys
+from esker.backup.live_keys import LiveKeys, summarize
 from esker.backup.moments import show_time
 from esker.backup.rebuild import (
     Restored,
@@ -116,7 +114,7 @@ def verify(
 
 def _check_encryption(catalog: Catalog) -> Iterator[Verdict]:
     """Say which keys are still needed, and whether there are files from before the first one."""
-    files = [file for each in catalog.generations for file in each.snapshots + each.changes]
+    files = [file for each in catalog.generations for file in each.files]
     counts = Counter(file.key for file in files)
     try:
         require_keys(catalog.destination, files)
@@ -268,16 +266,14 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
     keys = catalog.destination.keys
     for listed in catalog.generations:
         # `_check_encryption` reports the files whose key is missing.
-        locked = {f.name for f in listed.snapshots + listed.changes if not keys.opens(f.key)}
+        locked = {f.name for f in listed.files if not keys.opens(f.key)}
         damaged, named = _read_files(catalog.destination, listed.without(locked), reporter)
         generation = listed
         if damaged:
             # Leave out the files that have been deleted since the listing, as retention does.
             now = Generation.read(catalog.destination, listed.name)
-            generation = listed.without(
-                damaged.keys() - {f.name for f in now.snapshots + now.changes}
-            )
-        files = {file.name for file in generation.snapshots + generation.changes}
+            generation = listed.without(damaged.keys() - {f.name for f in now.files})
+        files = {file.name for file in generation.files}
         if not files:
             continue
         result = FAILED if listed is catalog.generations[-1] else WARNING
@@ -287,7 +283,7 @@ def _check_files(catalog: Catalog, reporter: Reporter) -> tuple[list[Generation]
         ]
         usable.append(generation.without(damaged.keys() | locked))
     if not verdicts:
-        count = sum(len(each.snapshots) + len(each.changes) for each in usable)
+        count = sum(len(each.files) for each in usable)
         which = f"all {count}" if usable == catalog.generations else f"the {count} that were read"
         verdicts = [Verdict("files", OK, f"{which} match their checksums, and none is missing")]
     return usable, verdicts
@@ -302,7 +298,7 @@ def _read_files(
 
     def check(destination: Destination, file: File) -> BadBackupFile | None:
         try:
-            contents = unpack_changes(file, fetch_changes(destination, file))
+            contents = read_changes(destination, file)
         except BadBackupFile as error:
             return error
         named.add(contents.snapshot)
@@ -355,7 +351,7 @@ def _restore(
                 (position, event_of(position, row).key, message_of(position, row))
                 for position, row in database.rows(KEY)
             )
-            keys = live_digests(spool, rows)
+            keys = summarize(spool, rows, digest)
     return keys, result
 
 
@@ -369,7 +365,7 @@ def _replay_to_snapshot(
     sides = []
     for source in (earlier, generation):
         with open_history(catalog, Point(source, newest.last), reporter) as history:
-            sides.append(live_digests(spool, history.rows()))
+            sides.append(summarize(spool, history.rows(), digest))
     return _compare("replay", sides[0], sides[1], f"the snapshot at revision {newest.last}")
 
 

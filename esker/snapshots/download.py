@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Generator
 from contextlib import closing
 from typing import IO
@@ -19,7 +18,7 @@ from esker.client import (
 )
 from esker.encryption import NO_KEYS, Keys
 from esker.protocol.messages import StatusResponse
-from esker.snapshots.files import synced, write_encrypted
+from esker.snapshots.files import synced, write_private
 from esker.snapshots.reporter import SILENT, Reporter
 from esker.tool_error import ToolError
 
@@ -85,20 +84,13 @@ def download(
     The client's `timeout` limits the wait for the first byte. Raises ToolError, OSError and the
     client's errors.
     """
-    if keys:
-        with closing(_receive(client, reporter)) as chunks:
-            write_encrypted(path, chunks, keys)
-        return
-    with open(path, "wb") as file:
-        # The snapshot contains every password hash.
-        os.fchmod(file.fileno(), 0o600)
-        download_to(client, file, reporter)
-        os.fsync(file.fileno())
-
-
-def download_to(client: BlockingClient, file: IO[bytes], reporter: Reporter = SILENT) -> None:
-    """Like `download`, into an open file, whose end is only flushed."""
     with closing(_receive(client, reporter)) as chunks:
+        write_private(path, chunks, keys)
+
+
+def download_to(client: BlockingClient, file: IO[bytes]) -> None:
+    """Like `download`, into an open file, whose end is only flushed."""
+    with closing(_receive(client, SILENT)) as chunks:
         file.writelines(synced(chunks, file))
     file.flush()
 

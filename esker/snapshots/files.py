@@ -8,21 +8,24 @@ import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import reduce
 from typing import IO, NamedTuple
 
 import google_crc32c
 
 from esker.analyzer.truncation import check_complete, digests
-from esker.bbolt.reader import BboltFile, DamagedFile
 from esker.encryption import Keys, chunks_of, is_encrypted
 from esker.mvcc.errors import MvccError
 from esker.mvcc.lmdb.files import read_file
 from esker.mvcc.lmdb.generations import sync_path
 from esker.mvcc.record import decode_head, decode_tombstone
 from esker.mvcc.revision import is_tombstone
-from esker.node.files.etcd_files.convert import ConversionError, check_etcd_file, is_etcd_file
-from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY
+from esker.node.files.etcd_files.convert import (
+    ConversionError,
+    check_etcd_file,
+    is_etcd_file,
+    open_etcd_file,
+)
+from esker.node.files.etcd_files.rows import STORAGE_VERSION_KEY, Row
 from esker.objects.limits import Malformed
 from esker.objects.protobuf import wire_fields
 from esker.scratch import deleted_afterwards, scratch_file
@@ -45,11 +48,16 @@ def atomic_write(path: str) -> Iterator[str]:
         sync_directory_if_possible(os.path.dirname(path) or ".")
 
 
-def write_encrypted(path: str, chunks: Iterable[bytes], keys: Keys) -> None:
-    """Write and fsync a file that only its owner can read."""
+def write_private(path: str, chunks: Iterable[bytes], keys: Keys) -> None:
+    """Write and fsync a file that only its owner can read, since a snapshot contains every password
+    hash. With `keys`, it is encrypted.
+    """
     with open(path, "wb") as file:
         os.fchmod(file.fileno(), 0o600)
-        keys.pack(synced(chunks, file), file)
+        if keys:
+            keys.pack(synced(chunks, file), file)
+        else:
+            file.writelines(synced(chunks, file))
         file.flush()
         os.fsync(file.fileno())
 
@@ -76,7 +84,7 @@ def encrypting(path: str, keys: Keys) -> Iterator[str]:
     with scratch_file("snapshot") as plain:
         yield plain
         with open(plain, "rb") as file:
-            write_encrypted(path, chunks_of(file), keys)
+            write_private(path, chunks_of(file), keys)
 
 
 @contextmanager
@@ -121,23 +129,6 @@ class Contents(NamedTuple):
     version: str = ""
 
 
-class _Keys:
-    """Follows the rows of the key table. `key_of` finds the key in a row's record."""
-
-    def __init__(self, key_of: Callable[[bytes, bytes], bytes]) -> None:
-        self._key_of = key_of
-        self.live: set[bytes] = set()
-        self.revision = 0
-
-    def add(self, position: bytes, record: bytes) -> None:
-        self.revision = _ROW_KEY.unpack_from(position)[0]
-        key = self._key_of(position, record)
-        if is_tombstone(position):
-            self.live.discard(key)
-        elif key:  # A revision bump leaves a row without a key.
-            self.live.add(key)
-
-
 def _esker_key(position: bytes, record: bytes) -> bytes:
     return decode_tombstone(record) if is_tombstone(position) else decode_head(record)[-1]
 
@@ -151,7 +142,46 @@ def summarize(path: str) -> Contents:
     """Check a file of either format, and read all of it."""
     require_complete(path)
     check_digest(path, required=False)
-    return _read_etcd_contents(path) if is_etcd_file(path) else _read_contents(path)
+    try:
+        if is_etcd_file(path):
+            with open_etcd_file(path) as opened:
+                tables = ((name, opened.rows(name)) for name in opened.buckets)
+                found = _scan(path, tables, google_crc32c.extend, _etcd_key)
+                version = dict(opened.rows(b"meta")).get(STORAGE_VERSION_KEY, b"")
+                size = opened.page_size * opened.page_count
+                return Contents(*found, size, version.decode(errors="replace"))
+        with read_file(path) as file:
+            tables = ((name.encode(), file.rows(name)) for name in file.tables)
+            found = _scan(path, tables, lambda crc, data: zlib.crc32(data, crc), _esker_key)
+            return Contents(*found, os.path.getsize(path))
+    except (ConversionError, MvccError) as error:
+        raise ToolError(str(error)) from error
+
+
+def _scan(
+    path: str,
+    tables: Iterable[tuple[bytes, Iterable[Row]]],
+    extend: Callable[[int, bytes], int],
+    key_of: Callable[[bytes, bytes], bytes],
+) -> tuple[int, int, int]:
+    """Return the hash, the last revision and the number of keys that exist."""
+    crc = revision = 0
+    live: set[bytes] = set()
+    try:
+        for name, rows in tables:
+            crc = extend(crc, name)
+            for position, record in rows:
+                crc = extend(extend(crc, position), record)
+                if name == b"key":
+                    revision = _ROW_KEY.unpack_from(position)[0]
+                    key = key_of(position, record)
+                    if is_tombstone(position):
+                        live.discard(key)
+                    elif key:  # A revision bump leaves a row without a key.
+                        live.add(key)
+    except (Malformed, struct.error) as error:
+        raise ToolError(f"{path} is damaged at revision {revision}") from error
+    return crc, revision, len(live)
 
 
 def require_complete(path: str) -> None:
@@ -188,45 +218,3 @@ def check_digest(path: str, *, required: bool) -> str:
             f"{path} is damaged: expected sha256 {found[0].hex()}, got {found[1].hex()}"
         )
     return found.whole.hex() if found else ""
-
-
-def _read_contents(path: str) -> Contents:
-    crc, keys = 0, _Keys(_esker_key)
-    try:
-        with read_file(path) as file:
-            for table in file.tables:
-                crc = zlib.crc32(table.encode(), crc)
-                for key, value in file.rows(table):
-                    crc = zlib.crc32(value, zlib.crc32(key, crc))
-                    if table == "key":
-                        keys.add(key, value)
-    except MvccError as error:
-        raise ToolError(str(error)) from error
-    return Contents(crc, keys.revision, len(keys.live), os.path.getsize(path))
-
-
-def _read_etcd_contents(path: str) -> Contents:
-    """Read all buckets of an etcd file and return the same summary as etcdutl 3.7."""
-    keys = _Keys(_etcd_key)
-
-    def chunks() -> Iterator[bytes]:
-        for name in opened.buckets:
-            yield name
-            for leaf in opened.leaves(name):
-                yield from (text for row in leaf.rows for text in row)
-                if name == b"key":
-                    for row in leaf.rows:
-                        keys.add(*row)
-
-    with open(path, "rb", buffering=0) as file:
-        try:
-            opened = BboltFile(file)
-            crc = reduce(google_crc32c.extend, chunks(), 0)
-            meta = dict(opened.rows(b"meta"))
-        except (DamagedFile, struct.error) as error:
-            raise ToolError(f"{path} is damaged: {error}") from error
-        except Malformed as error:
-            raise ToolError(f"{path} is damaged at revision {keys.revision}") from error
-    version = meta.get(STORAGE_VERSION_KEY, b"").decode(errors="replace")
-    size = opened.page_size * opened.page_count
-    return Contents(crc, keys.revision, len(keys.live), size, version)

@@ -372,7 +372,7 @@ def delete(url: str, names: Sequence[str], yes: bool, keys: Keys) -> None:
     if unknown := set(names) - {each.name for each in catalog.generations}:
         fail(f"{url} has no generation {min(unknown)}: see `eskerctl backup list`")
     newest = catalog.generations[-1]
-    ages = (abs(time.time() - file.time) for file in newest.snapshots + newest.changes)
+    ages = (abs(time.time() - file.time) for file in newest.files)
     if newest.name in names and min(ages) < HOLE_SECONDS:
         fail(f"{newest.name} is in use. Stop `backup run`, and wait {HOLE_SECONDS} seconds")
     doomed = [each for each in catalog.generations if each.name in names]
@@ -384,7 +384,7 @@ def delete(url: str, names: Sequence[str], yes: bool, keys: Keys) -> None:
     if not yes:
         confirm("This cannot be undone. Continue?")
     for each in doomed:
-        delete_files(catalog.destination, each.snapshots + each.changes)
+        delete_files(catalog.destination, each.files)
     if left := [each.name for each in read_generations(catalog.destination) if each.name in names]:
         fail(f"{left[0]} has got new files meanwhile. Stop `backup run`, and delete it again")
     lines = [f"Deleted {each.name}." for each in doomed]
@@ -471,7 +471,7 @@ def _keys_at(catalog: Catalog, point: Point, stack: ExitStack) -> LiveKeys | Exc
     try:
         with ExitStack() as files, open_history(catalog, point, TERMINAL) as history:
             spool = files.enter_context(tempfile.TemporaryFile())
-            keys = LiveKeys(spool, summarize(history.rows(), lambda _: b""))
+            keys = summarize(spool, history.rows(), lambda _: b"")
             stack.push(files.pop_all())
             return keys
     except (BackupError, OSError) as error:
