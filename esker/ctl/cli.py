@@ -78,8 +78,6 @@ COMMANDS = {
 
 
 class _Root(Group):
-    group_class = Group
-
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         return super().parse_args(ctx, command_first(ctx, self, args))
 

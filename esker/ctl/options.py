@@ -31,13 +31,11 @@ from esker.client.blocking.key_client import BlockingKeyClient
 from esker.protocol import secret
 
 if TYPE_CHECKING:
+    from esker.backup.moments import Moment
     from esker.client import BlockingClient
 
 Keys = BlockingKeyClient[KeyClient]
 Blocking = TypeVar("Blocking", bound=Keys)
-
-if TYPE_CHECKING:
-    from esker.backup.moments import Moment
 
 ERROR, BAD_CONNECTION, BAD_INPUT, BAD_FEATURE = 1, 2, 3, 4
 INTERRUPTED, IO_ERROR, BAD_ARGUMENTS = 5, 6, 128

@@ -130,8 +130,6 @@ def field_lines(fields: Iterable[Field]) -> Iterator[str]:
                 yield f'"{name}" : {str(value).lower()}'
             case str() | bytes() if not isinstance(value, Bare):
                 yield f'"{name}" : {quoted(value)}'
-            case list():
-                yield f'"{name}" : [{" ".join(quoted(item) for item in value)}]'
             case _:
                 yield f'"{name}" : {value}'
 

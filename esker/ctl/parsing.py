@@ -85,7 +85,6 @@ class Group(Command, click.Group):
     """
 
     command_class = Command
-    group_class: type[click.Group] | type[type] = type
 
     def __init__(
         self, *arguments: Any, lazy: Mapping[str, tuple[str, str]] = {}, **options: Any

@@ -27,6 +27,7 @@ from esker.ctl.options import (
     INTERRUPTED,
     PREFIX,
     PREV_KV,
+    Failure,
     error_text,
     fail,
     from_environment,
@@ -52,18 +53,6 @@ class WatchCommand(Command):
         return super().parse_args(ctx, args)
 
 
-class BadWatch(Exception):
-    """The arguments do not describe a valid watch."""
-
-
-class Canceled(Exception):
-    """A member has canceled the watch, and the reason has been printed."""
-
-
-class CommandFailed(Exception):
-    """The command run for an event failed, which ends the watch."""
-
-
 @click.command("watch", cls=WatchCommand)
 @ARGS
 @click.option("-i", "--interactive", is_flag=True, help="read `watch ...` and `progress` lines")
@@ -84,16 +73,7 @@ def watch(ctx: click.Context, interactive: bool, **options: Any) -> None:
     if interactive:
         _interactive(ctx, client)
     command = ctx.meta.get(_EXEC)
-    try:
-        events = _new_watch(client, command=command, **options)
-    except BadWatch as error:
-        fail(str(error), BAD_ARGUMENTS)
-    try:
-        _follow(events, command or ())
-    except Canceled:
-        fail("watch is canceled by the server", INTERRUPTED)
-    except CommandFailed:
-        raise click.exceptions.Exit(ERROR) from None
+    _follow(_new_watch(client, command=command, **options), command or ())
 
 
 def _new_watch(
@@ -105,43 +85,45 @@ def _new_watch(
     command: Sequence[str] | None,
     **flags: bool,
 ) -> BlockingWatch:
-    """Create a watch from the arguments and the environment, or raise BadWatch.
+    """Create a watch from the arguments and the environment, or fail.
 
     `flags` are `prev_kv` and `progress_notify`.
     """
     if command is not None and not command:
-        raise BadWatch("bad number of arguments (found separator --, but no commands)")
+        fail("bad number of arguments (found separator --, but no commands)", BAD_ARGUMENTS)
     key_range = [os.fsencode(arg) for arg in args]
     given, end = from_environment("watch_key"), from_environment("watch_range_end")
     if end and not given:
-        raise BadWatch(f"ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={quoted(end)}")
+        message = f"ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={quoted(end)}"
+        fail(message, BAD_ARGUMENTS)
     if given:
         if args:
-            raise BadWatch("bad number of arguments (found conflicting environment key)")
+            fail("bad number of arguments (found conflicting environment key)", BAD_ARGUMENTS)
         key_range = [os.fsencode(arg) for arg in (given, end) if arg]
     if not 1 <= len(key_range) <= 2:
-        raise BadWatch("bad number of arguments")
+        fail("bad number of arguments", BAD_ARGUMENTS)
     if prefix and len(key_range) == 2:
-        raise BadWatch("`range_end` and `--prefix` are mutually exclusive")
+        fail("`range_end` and `--prefix` are mutually exclusive", BAD_ARGUMENTS)
     end_key = key_range[1] if len(key_range) == 2 else None
     return client.watch(key_range[0], end_key, prefix=prefix, start_revision=rev, **flags)
 
 
 def _follow(events: BlockingWatch, command: Sequence[str]) -> None:
-    """Print a watch's events until it raises Canceled or CommandFailed; print the reason too."""
+    """Print a watch's events until a member cancels it or the command fails."""
     try:
         for response in events.responses():
             with _OUTPUT:
                 show(response)
             for event in response.events:
                 _execute(command, response, event)
+        return
     except Error as error:
         if error.cancellation is None:
             raise
         click.echo(f"watch was canceled ({error.cancellation.cancel_reason or error})", err=True)
         with _OUTPUT:
             show(error.cancellation)
-        raise Canceled from error
+    fail("watch is canceled by the server", INTERRUPTED)
 
 
 _OUTPUT = threading.Lock()
@@ -192,7 +174,7 @@ def _fields(response: WatchResponse) -> Iterator[Field]:
 
 
 def _execute(command: Sequence[str], response: WatchResponse, event: Event) -> None:
-    """Run the command for one event. Raises CommandFailed."""
+    """Run the command for one event. If it fails, say so and exit."""
     if not command:
         return
     if shutil.which(command[0]) is None:
@@ -205,7 +187,7 @@ def _execute(command: Sequence[str], response: WatchResponse, event: Event) -> N
         problem = f"exit status {code}" if code > 0 else f"signal: {-code}"
     args = " ".join(map(quoted, command))
     click.echo(f"command [{args}] error ({problem})", err=True)
-    raise CommandFailed(problem)
+    raise click.exceptions.Exit(ERROR)
 
 
 def environment(response: WatchResponse, event: Event) -> dict[str, str]:
@@ -257,7 +239,7 @@ class _Session:
             options = {name: value for name, value in given.params.items() if name != "interactive"}
         try:
             events = _new_watch(self._client, command=command, **options)
-        except BadWatch as error:
+        except Failure as error:
             _invalid(f" {line} ({error})")
             return
         self._running.append(events)
@@ -272,7 +254,7 @@ class _Session:
             except Error as error:
                 if not self.has_ended:  # Otherwise the error is that the client was closed.
                     click.echo(f"Error: {error_text(error)}", err=True)
-            except (Canceled, CommandFailed):
+            except (Failure, click.exceptions.Exit):  # The reason has been printed.
                 return
             finally:
                 self._running.remove(events)

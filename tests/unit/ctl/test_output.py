@@ -52,13 +52,12 @@ def test_tables_are_rendered_as_in_etcdctl() -> None:
 
 
 def test_fields() -> None:
-    fields = [("Key", b"a\xff"), ("Count", 3), ("More", False), ("", None), ("Errors", ["x y"])]
+    fields = [("Key", b"a\xff"), ("Count", 3), ("More", False), ("", None)]
     assert list(field_lines(fields)) == [
         '"Key" : "a\\xff"',
         '"Count" : 3',
         '"More" : false',
         "",
-        '"Errors" : ["x y"]',
     ]
 
 
