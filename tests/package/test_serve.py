@@ -29,8 +29,8 @@ from tests.waiting import wait_until
 Program = subprocess.Popen[str]
 
 
-def serving(inside: str) -> None:
-    import os  # noqa: F401
+def serving(forks: bool) -> None:
+    import os
     import signal
     import sys
     import time
@@ -39,7 +39,16 @@ def serving(inside: str) -> None:
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with esker.serve(sys.argv[1]) as member, member.connect_blocking(retry_timeout=0) as kv:
-        exec(inside)
+        if forks:
+            if not os.fork():
+                member.close()
+                os._exit(0)
+            os.wait()
+            if not os.fork():
+                member.ready_blocking()
+                kv.put("a", "")
+                print(member.pid, flush=True)
+                time.sleep(60)
         try:
             print(member.pid, flush=True)
             sys.stdin.read()
@@ -53,8 +62,8 @@ def program(tmp_path: Path) -> Iterator[Callable[..., Program]]:
     """Starts a program that serves `tmp_path`, prints its member's pid, and waits for stdin."""
     started: list[Program] = []
 
-    def start(inside: str = "pass") -> Program:
-        command = [sys.executable, "-c", script(serving, inside), str(tmp_path)]
+    def start(*, forks: bool = False) -> Program:
+        command = [sys.executable, "-c", script(serving, forks), str(tmp_path)]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         started.append(subprocess.Popen(command, cwd=ROOT, text=True, process_group=0, **pipes))
         return started[-1]
@@ -228,9 +237,7 @@ def test_programs_share_a_member_until_the_last_one_ends(program: Callable[..., 
 def test_a_forked_child_uses_the_member_but_does_not_keep_it_alive(
     program: Callable[..., Program],
 ) -> None:
-    leaves = "if not os.fork(): member.close(); os._exit(0)"
-    stays = "if not os.fork(): member.ready_blocking(); kv.put('a', ''); print(member.pid, flush=True); time.sleep(60)"  # noqa: E501
-    parent = program(f"{leaves}\n    os.wait()\n    {stays}")
+    parent = program(forks=True)
     pid = member_of(parent)
     assert member_of(parent) == pid
     supervisor = int(status_of(pid)[1])
