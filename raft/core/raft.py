@@ -242,8 +242,8 @@ class Raft:
             self.election_elapsed = max(self.election_elapsed, self.election_timeout - 1)
 
     def hasten_election(self) -> None:
-        """Campaign soon, unless a leader is known."""
-        if self.role is Role.FOLLOWER and self.leader == NONE:
+        """Campaign soon, unless a leader is known. Earlier pre-votes have reached no quorum."""
+        if self.leader == NONE and self.role is not Role.CANDIDATE:
             self._campaign_soon(without=NONE)
 
     # --- bookkeeping

@@ -69,10 +69,19 @@ class SnapshotSender:
             self._node.report_snapshot(member, ok)
             self._runner.wake()
 
+    def _has_room_for(self, member: int) -> bool:
+        """Until the leader can commit, it sends only the copies that a quorum needs. Transfers
+        share its network and its CPU, so a further one would prolong the outage.
+        """
+        raft, voters = self._node.raft, self._checkpoints.conf_state.voters
+        if raft.committed_in_term():
+            return len(self._sending) < SENDING_MAX
+        return member in voters and len(self._sending) < len(voters) // 2
+
     async def _send(self, message: Message) -> None:
         member = message.to
         _, retry_at = self._retries.get(member, (0.0, 0.0))
-        is_busy = member in self._sending or len(self._sending) >= SENDING_MAX
+        is_busy = member in self._sending or not self._has_room_for(member)
         if is_busy or self._runner.now() < retry_at:
             self._report(member, False)
             return

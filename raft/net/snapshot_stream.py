@@ -31,8 +31,8 @@ log = logging.getLogger("esker.peer")
 
 CHUNK_BYTES = 256 * 1024
 READ_BYTES = 8 * CHUNK_BYTES
-"""What the sender reads at a time. Each read waits for an iteration of its loop, which takes many
-milliseconds on a busy leader.
+"""What the sender reads, and the receiver writes, at a time. Each waits for an iteration of its
+loop, which takes many milliseconds on a busy member.
 """
 READER_BYTES = 4 * CHUNK_BYTES
 """The receiver's read buffer limit."""
@@ -166,11 +166,14 @@ async def _read_header(reader: asyncio.StreamReader) -> tuple[Message, int]:
 async def _read_file(reader: asyncio.StreamReader, sink: SnapshotSink, size: int) -> None:
     """Write the chunks to `sink` and finish it, or abort it on any failure."""
     digest = hashlib.sha256()
+    chunks: list[bytes] = []
     received = 0
 
-    def write(chunk: bytes) -> None:
-        digest.update(chunk)
-        sink.write(chunk)
+    def write() -> None:
+        for chunk in chunks:
+            digest.update(chunk)
+            sink.write(chunk)
+        chunks.clear()
 
     try:
         while True:
@@ -178,7 +181,10 @@ async def _read_file(reader: asyncio.StreamReader, sink: SnapshotSink, size: int
             if kind != FrameType.SNAPSHOT_CHUNK:
                 break
             received += len(body)
-            await asyncio.to_thread(write, body)
+            chunks.append(body)
+            if len(chunks) == READ_BYTES // CHUNK_BYTES:
+                await asyncio.to_thread(write)
+        await asyncio.to_thread(write)
         if kind != FrameType.SNAPSHOT_END:
             raise FrameError(f"an unexpected frame of type {kind}")
         if received != size:

@@ -72,6 +72,13 @@ def test_the_voters_campaign_one_tick_apart(member: int, jitter: int) -> None:
     assert of_type(core.tick(), MessageType.PRE_VOTE)
 
 
+def test_a_member_that_has_campaigned_before_it_was_connected_hastens() -> None:
+    core = Core(jitter=0)
+    assert of_type(core.tick(ELECTION_TICKS), MessageType.PRE_VOTE)
+    core.node.hasten_election()
+    assert of_type(core.tick(), MessageType.PRE_VOTE)
+
+
 def test_a_member_that_heard_a_leader_does_not_hasten() -> None:
     core = Core(jitter=0)
     core.step(MessageType.HEARTBEAT, 2, 1)

@@ -116,10 +116,12 @@ class Bench:
         self.sent: list[tuple[Message, SnapshotSource]] = []
         self.reports: list[tuple[int, bool]] = []
         self.term = 3
-        self.possible = True
+        self.possible = self.has_committed = True
         config = DriverConfig(core=Config(id=1, jitter=lambda n: 0))
+        storage = MemoryStorage()
+        storage.apply_snapshot(Snapshot(1, 1, SECOND))
         self.checkpoints = Checkpoints(
-            MemoryStorage(), None, config, 0, now=lambda: 0.0, context_at=self.snapshot_context
+            storage, None, config, 0, now=lambda: 0.0, context_at=self.snapshot_context
         )
         runner = Runner(lambda: None, lambda error: None)
         runner.start()
@@ -141,7 +143,9 @@ class Bench:
 
     @property
     def raft(self) -> SimpleNamespace:
-        return SimpleNamespace(role=Role.LEADER, term=self.term)
+        return SimpleNamespace(
+            role=Role.LEADER, term=self.term, committed_in_term=lambda: self.has_committed
+        )
 
     def report_snapshot(self, member: int, ok: bool) -> None:
         self.reports.append((member, ok))
@@ -172,6 +176,18 @@ async def test_snapshots_on_their_way_are_bounded() -> None:
         bench.sender.send(msgspec.structs.replace(NAMED, to=member))
     await eventually(lambda: bench.reports)
     assert (len(bench.sent), bench.reports) == (SENDING_MAX, [(SENDING_MAX, False)])
+
+
+async def test_the_copies_that_a_quorum_needs_go_first() -> None:
+    bench = Bench()
+    bench.has_committed = False
+    for member in (4, 2, 3):  # The first is a learner.
+        bench.sender.send(msgspec.structs.replace(NAMED, to=member))
+    await eventually(lambda: bench.sent)
+    assert bench.reports == [(4, False), (3, False)]
+    bench.sender.ended(2, False)
+    bench.sender.send(msgspec.structs.replace(NAMED, to=3))
+    await eventually(lambda: [message.to for message, _ in bench.sent] == [2, 3])
 
 
 async def test_a_follower_that_refuses_is_asked_less_often() -> None:
