@@ -72,8 +72,8 @@ class Rehearsal:
             return
         live = LiveMember(self._config, client)
         # Any self-signed certificates are generated in the scratch directory.
-        secured = with_auto_tls(replace(self._config, data_dir=self._scratch))
-        self._copy = replace(secured, data_dir=self._copy.data_dir, wal_dir="")
+        secured = with_auto_tls(replace(self._copy, data_dir=self._scratch))
+        self._copy = replace(secured, data_dir=self._copy.data_dir)
         if not (yield from self._check_certificates(live)):
             return
         try:
@@ -94,10 +94,11 @@ class Rehearsal:
             yield Verdict("data", FAILED, f"{V2_WARNING}. {advice}")
         yield from self._compare_hashes(live, done)
         yield from self._check_members(found)
-        pause = done.convert_seconds + done.start_seconds
-        if len(found.members) > 1:  # The others receive the database, and then start on it.
-            pause += size / NETWORK_BYTES_PER_SECOND + done.start_seconds + MEETING_SECONDS
         voters = [each for each in found.members if not each.isLearner]
+        pause = done.convert_seconds + done.start_seconds
+        if len(voters) > 1:  # The rest of a quorum receives the database, and starts on it.
+            sent = size * (len(voters) // 2)
+            pause += sent / NETWORK_BYTES_PER_SECOND + done.start_seconds + MEETING_SECONDS
         self.forecast = Forecast(pause, size, way_back(self._config, found, voters))
 
     def _check_directory(self) -> Generator[Verdict, None, bool]:

@@ -143,10 +143,8 @@ def _report(verdicts: Sequence[Verdict], name: str, forecast: Forecast | None) -
         return NOT_READY
     click.echo(f"{name} is ready to switch.")
     if forecast:
-        pause, size = (
-            human_duration(math.ceil(forecast.pause)),
-            human_bytes(forecast.database_bytes),
-        )
+        pause = human_duration(math.ceil(forecast.pause))
+        size = human_bytes(forecast.database_bytes)
         click.echo(f"Writes will pause for about {pause}, if all members are switched at once.")
         click.echo(f"The new database will take {size}, beside etcd's files.")
     _list(verdicts)

@@ -11,8 +11,9 @@ from pathlib import Path
 
 from esker.client import BlockingClient, connect_blocking
 from esker.client.settings import Settings
+from esker.mvcc.lmdb.generations import current_file
 from esker.node.config.settings import NodeConfig
-from esker.node.files.bootstrap import BootstrapError
+from esker.node.files.bootstrap import BootstrapError, Directories
 from esker.node.files.etcd_files.convert import open_etcd_file
 from esker.node.files.etcd_files.directory import DATABASE, EtcdDirectory
 from esker.node.runtime.failpoint import ignore
@@ -85,5 +86,4 @@ def was_bumped(config: NodeConfig) -> bool:
 
 
 def database_bytes(config: NodeConfig) -> int:
-    files = Path(config.data_dir, "member", "backend").glob("*/data.mdb")
-    return sum(os.stat(file).st_blocks * 512 for file in files)
+    return os.stat(current_file(Directories.of(config).backend)).st_blocks * 512

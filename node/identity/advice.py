@@ -43,6 +43,7 @@ class Advice(NamedTuple):
         return f"{self.damage}. {self.text}" if self.damage else self.text
 
 
+CONVERSION = Advice("the conversion of etcd's data")
 _RECOVERY_PATHS = (
     *("wal-dir", "secret-file", "peer-cert-file", "peer-key-file", "peer-trusted-ca-file"),
     *("peer-client-cert-file", "peer-client-key-file"),
@@ -163,6 +164,8 @@ def advise(
             advice = _STOPPED
     elif files.state.etcd and decision.row is Row.MISSING_PEERS:
         advice = _ETCD_PEERS
+    elif files.state.etcd and decision.row is Row.OTHER_FOUNDER:
+        advice = CONVERSION
     assert advice is not None, decision
     move, is_empty = f"`{move_away_command(disk, config)}`", files.condition is Condition.EMPTY
     join = _how_to_join(flags, home, decision.row, "" if is_empty else move)

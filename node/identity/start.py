@@ -13,6 +13,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Protocol
 
 import msgspec
@@ -22,7 +23,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.config.validate import bootstrap_errors
 from esker.node.files.bootstrap import BootstrapError
 from esker.node.identity import birth
-from esker.node.identity.advice import Advice, advise, finding_of, name_of
+from esker.node.identity.advice import CONVERSION, Advice, advise, finding_of, name_of
 from esker.node.identity.alone import RENEW_SECONDS, AloneNote
 from esker.node.identity.decide import Action, Decision, Row, decide
 from esker.node.identity.description import Order, State
@@ -40,8 +41,6 @@ log = logging.getLogger("esker.repair")
 
 _EARLY_POLL_SECONDS, _EARLY_SECONDS = 0.05, 2.0
 """The members of a new cluster usually start together, and should find each other quickly."""
-_SWITCH_POLL_SECONDS = 0.1
-"""Writes are paused while a peer converts etcd's data."""
 DELETED_SECONDS = 5.0
 """How long an operator who has deleted the data directory gets to put another in its place."""
 _CAUSES = {Row.REPLACED: Cause.REPLACED, Row.RIVAL: Cause.RIVAL, Row.LOST_WRITES: Cause.LOST_WRITES}
@@ -120,6 +119,8 @@ class Start:
             # Listening also catches a wrong address in time. The first start persists every
             # member's peer URLs, so fixing the flag afterwards would have no effect.
             async with self.survey.answering(self._config.listen_peer_urls):
+                if self._directory.adoption.is_needed():
+                    await self._report(CONVERSION)
                 while not await self._step():
                     pass
         except PermissionError as error:
@@ -151,7 +152,7 @@ class Start:
                 return True
             case Action.BIRTH | Action.JOIN if directory.etcd and not files.seal:
                 step = self._switch.step(decision, self._draw())
-                await self._work_on("the conversion of etcd's data", step)
+                await self._work_on(CONVERSION, step)
             case Action.BIRTH if decision.row is Row.FORCED:
                 await self._force(files.state)
             case Action.BIRTH | Action.JOIN:
@@ -222,7 +223,7 @@ class Start:
         if not has_agreed or (order.restores and order.origin not in directory.staged()):
             return False
         recovery = birth.recover(directory, self.flags, order, self._clock_revision())
-        await self._work_on("a recovery", recovery)
+        await self._work_on(Advice("a recovery"), recovery)
         return True
 
     def _agree_to(self, order: Order, files: Files) -> None:
@@ -241,18 +242,19 @@ class Start:
     async def _wait(self, files: Files, decision: Decision, began: float) -> None:
         advice = self._advise(files, decision)
         await self._report(advice, lambda: self._salvaged(advice))
-        is_early = self.survey.heard.seconds < _EARLY_SECONDS
-        pause = 0 if is_early else began + PROBE_SECONDS - self._now()
-        if files.condition is Condition.ETCD and decision.row is Row.OTHER_FOUNDER:
-            pause = _SWITCH_POLL_SECONDS
-        await asyncio.sleep(max(pause, _EARLY_POLL_SECONDS))
+        await asyncio.sleep(_EARLY_POLL_SECONDS)
+        will_be_told = files.state.members and decision.peers  # Their files list this one too.
+        if will_be_told or self.survey.heard.seconds >= _EARLY_SECONDS:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(began + PROBE_SECONDS):
+                    await self.survey.has_news.wait()
 
-    async def _work_on(self, state: str, work: Coroutine[None, None, None]) -> None:
+    async def _work_on(self, advice: Advice, work: Coroutine[None, None, None]) -> None:
         """Take a long step. Keep reporting meanwhile, so that probes get a response."""
         step = asyncio.create_task(work)
         try:
             while not step.done():
-                await self._report(Advice(state))
+                await self._report(advice)
                 await asyncio.wait([step], timeout=PROBE_SECONDS)
         finally:
             step.cancel()

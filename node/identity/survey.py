@@ -94,6 +94,7 @@ class Survey:
 
     - `heard`: the last result of `ask`.
     - `order`: the last one that `esker recover` has sent to this process.
+    - `has_news`: set when a peer sends a new description, or this process has one to tell.
     - `_told`: the descriptions that peers have sent, with their time, by process.
     - `_answer`: what this process says about itself.
     """
@@ -101,6 +102,7 @@ class Survey:
     def __init__(self, ports: PeerPorts, *, process: int, met: Urls) -> None:
         self.heard = Heard(met=met)
         self.order: Order | None = None
+        self.has_news = asyncio.Event()
         self._ports, self._process = ports, process
         self._now = asyncio.get_running_loop().time
         self._began = self._now()
@@ -117,7 +119,10 @@ class Survey:
         if isinstance(message, Order):
             self.order = message if message.process == self._process else self.order
         elif message.process != self._process:
-            self._told[message.process or message.member] = message, self._now()
+            sender = message.process or message.member
+            if sender not in self._told or self._told[sender][0] != message:
+                self.has_news.set()
+            self._told[sender] = message, self._now()
         if len(self._told) > _TOLD_MAX:
             del self._told[next(iter(self._told))]
 
@@ -127,6 +132,7 @@ class Survey:
         The flags may have another name for this member's address, or none. So return them with the
         URLs at which this process has found itself.
         """
+        self.has_news.clear()
         listed = frozenset().union(*flags.peers.values())
         learned = (state.urls for state, _ in self._told.values() if isinstance(state, Running))
         others = listed.union(self.heard.met, own.former_urls, *learned)
@@ -164,8 +170,11 @@ class Survey:
 
     def announce(self, flags: Flags, files: Files, decision: Decision, staged: list[int]) -> None:
         """From now on, tell peers what the directory holds, and offer a new ID if so decided."""
-        self._answer = announcement(flags, files, self.heard, decision)
-        self._answer.process, self._answer.staged = self._process, staged
+        answer = announcement(flags, files, self.heard, decision)
+        answer.process, answer.staged = self._process, staged
+        if answer != self._answer:
+            self.has_news.set()
+        self._answer = answer
         if decision.row in (Row.CHANGING, Row.FORCED):
             self._began = self._now()  # Be as patient with the new files as after a start.
         if decision.cluster and decision.cluster.state.member_at(flags.urls):

@@ -21,9 +21,9 @@ class Announcer:
         lifeline.send(self._progress)  # This process may have served before it restarted itself.
 
     async def open_waiting_port(
-        self, config: NodeConfig, advice: Callable[[], Advice]
+        self, config: NodeConfig, advice: Callable[[], Advice], holds: Callable[[], bool]
     ) -> HttpServer:
-        port = await open_waiting_port(config, advice)
+        port = await open_waiting_port(config, advice, holds)
         self._announce(self._progress._replace(is_listening=True))
         return port
 

@@ -149,7 +149,7 @@ class RunningMember:
                 await parts.corruption_check.check_at_start()
             if self.step_down.begun:
                 return
-            await self.waiting.end()
+            await self.waiting.end(self.port.http)
             await self.port.start(config.client_urls, self.tls)
             if config.listen_metrics_urls:
                 await self.port.start(config.listen_metrics_urls, self.tls, metrics_only=True)

@@ -101,6 +101,12 @@ class HttpServer:
             site.connections.sweep(self._loop.time())
         self.clients.connections.budget.sweep()
 
+    def hand_over(self, successor: HttpServer) -> None:
+        """Pass on the connections to the client URLs that have had no response yet."""
+        for connection in list(self.clients.connections.open):
+            if isinstance(connection, Sniffer):
+                connection.move(self.clients, successor.clients)
+
     async def stop(self, grace: float = 5.0) -> None:
         """Accept no more connections, and give running requests `grace` seconds to finish."""
         for listener in self._listeners:

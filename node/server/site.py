@@ -44,7 +44,8 @@ class Site:
     """Everything a connection needs to serve requests.
 
     - `pages`: the handler for what is not an RPC.
-    - `grpc`: the RPCs and settings for HTTP/2 connections. Without it, they are turned away.
+    - `grpc`: the RPCs and settings for HTTP/2 connections. Without it, they are held while
+      `holds()` is true, and otherwise turned away.
     - `new_http_protocol`: aiohttp's protocol factory, or None until `load_app` has finished.
     """
 
@@ -57,12 +58,14 @@ class Site:
         api: JsonApi | None = None,
         grpc: GrpcRules | None = None,
         origins: OriginPolicy | None = None,
+        holds: Callable[[], bool] = bool,
     ) -> None:
         self.connections = connections
         self.scheduler = scheduler
         self.refusals = Refusals()
         self.api = api
         self.grpc = grpc
+        self.holds = holds
         self._pages = pages
         self._origins = origins
         self.new_http_protocol: Server | None = None

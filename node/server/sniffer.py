@@ -56,6 +56,9 @@ class Sniffer(ClientConnection):
             self.since = self.connections.now
         self._data += data
         if self._data.startswith(_HTTP2_PREFACE):
+            if site.holds():
+                self._set_reading(False)
+                return
             if site.grpc is None:
                 transport.write(_NOT_YET)
                 self.hand_over(LingeringConnection(self.connections))
@@ -73,6 +76,12 @@ class Sniffer(ClientConnection):
         else:
             self._set_reading(False)
             app.add_done_callback(lambda _: self._switch_to_http())
+
+    def move(self, old: Site, new: Site) -> None:
+        """If this connection is for the site `old`, let `new` serve it."""
+        if self._site is old and self.transport is not None and not self.transport.is_closing():
+            self._set_reading(True)
+            self._switch_to(Sniffer(new, self._user_of))
 
     def _switch_to_http(self) -> None:
         site, transport = self._site, self.transport
@@ -93,5 +102,5 @@ class Sniffer(ClientConnection):
         successor.data_received(data)
 
     def _read_timeout(self) -> float:
-        # Reading is paused while the request waits for aiohttp's import.
+        # Reading is paused while the request is held, or waits for aiohttp's import.
         return READ_TIMEOUT_SECONDS if self._data and self._reading else IDLE_SECONDS

@@ -253,7 +253,7 @@ class Adoption:
     def _complete_database(
         self, found: EtcdDirectory, term: int, origin: int, size: int
     ) -> Snapshot:
-        """Verify the converted database as a start does, and add the log's tail and the members."""
+        """Check the history of each key as a start does, and add the log's tail and the members."""
         from esker.node.files.etcd_files.replay import replay  # Few starts need it.
 
         backend = LmdbBackend(
@@ -262,6 +262,7 @@ class Adoption:
             map_size=2 * size + 4 * sum(len(entry.data) for entry in found.tail) + SPARE_BYTES,
             post=lambda report: None,  # There is one batch, and `close` reports its failure.
             clock=time.monotonic,
+            is_trusted=True,
         )
         with closing(backend):
             store = Store(backend)

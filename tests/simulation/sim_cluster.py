@@ -101,6 +101,8 @@ class _Replica(Replica):
 class _Port:
     """Stands in for the listening sockets. Clients can call the member only while it is open."""
 
+    http = None
+
     def __init__(self, member: SimMember, parts: Parts) -> None:
         self._member = member
         member.opened(parts)

@@ -16,9 +16,7 @@ def test_every_wait_is_in_the_table() -> None:
     for path in (ROOT / "node").rglob("*.py"):
         text = path.read_text()
         for node in ast.walk(ast.parse(text)) if "Advice(" in text else ():
-            if isinstance(node, ast.Call) and re.search(
-                "(Advice|_work_on)$", ast.unparse(node.func)
-            ):
+            if isinstance(node, ast.Call) and re.search("Advice$", ast.unparse(node.func)):
                 states |= {each.value for each in node.args[:1] if isinstance(each, ast.Constant)}
     assert set(re.findall(r"\| `(?:sealed, and )?waiting for (.+?)` \|", PAGE)) == states - {""}
 

@@ -12,6 +12,7 @@ has those of the old cluster.
 from __future__ import annotations
 
 import os
+import re
 import struct
 from typing import Annotated, NamedTuple
 
@@ -36,6 +37,7 @@ from esker.raft.net.sockets import PeerUrl
 
 DATABASE = "db"
 _ADD, _REMOVE, _UPDATE, _ADD_LEARNER = range(4)
+_SNAPSHOT_NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.snap")
 _V2_KEYS = "1"
 """The directory of the v2 store that has the clients' keys."""
 
@@ -135,7 +137,7 @@ _read_attributes = msgspec.json.Decoder(_Attributes).decode
 
 
 def read_directory(snap_dir: str, wal_dir: str) -> EtcdDirectory:
-    """Read the whole log, and the database's small buckets. Raises ConversionError or OSError."""
+    """Read the log, and the database's small buckets. Raises ConversionError or OSError."""
     try:
         return _read_directory(snap_dir, wal_dir)
     except (CorruptionError, DecodeError, KeyError, ValueError, struct.error) as error:
@@ -143,11 +145,17 @@ def read_directory(snap_dir: str, wal_dir: str) -> EtcdDirectory:
 
 
 def _read_directory(snap_dir: str, wal_dir: str) -> EtcdDirectory:
-    database, segments = _read_database(os.path.join(snap_dir, DATABASE)), segments_in(wal_dir)
-    if not segments:
+    database = _read_database(os.path.join(snap_dir, DATABASE))
+    if not segments_in(wal_dir):
         raise ConversionError(f"there is no WAL in {wal_dir}")
-    wal = read_wal(segments, database.applied)
-    index, term, store = _newest_snapshot(snap_dir, wal)
+    # The segments before the newest snapshot take seconds to read, and are needed only if a crash
+    # has kept that snapshot from being used.
+    files = filter(None, map(_SNAPSHOT_NAME.fullmatch, os.listdir(snap_dir)))
+    for start in (max((int(file[1], 16) for file in files), default=0), 0):
+        wal = read_wal(segments_in(wal_dir, start), database.applied)
+        index, term, store = _newest_snapshot(snap_dir, wal)
+        if index >= start:
+            break
     if database.applied < index:
         received = os.path.join(snap_dir, f"{index:016x}.snap.db")
         if not os.path.exists(received):

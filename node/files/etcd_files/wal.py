@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
+from functools import partial
 
 import google_crc32c
 from google.protobuf.message import DecodeError
@@ -27,6 +28,7 @@ from esker.raft.core.types import Entry
 SEGMENT_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _HEAD_BYTES, _SECTOR_BYTES = 8, 512
 _RECORD_HEAD_BYTES_MAX, _RECORD_BYTES_MAX = 16, 256 << 20
+_ZEROS = bytes(64 << 10)
 
 
 class _Kind(IntEnum):
@@ -92,9 +94,12 @@ def is_v2_request(data: bytes) -> bool:
     return data.startswith(b"\x08")
 
 
-def segments_in(directory: str) -> list[str]:
-    names = os.listdir(directory) if os.path.isdir(directory) else []
-    return [os.path.join(directory, name) for name in sorted(names) if SEGMENT_NAME.fullmatch(name)]
+def segments_in(directory: str, start: int = 0) -> list[str]:
+    """Return their paths, from the one that has the entry `start`, if any does."""
+    listed = os.listdir(directory) if os.path.isdir(directory) else []
+    names = sorted(filter(SEGMENT_NAME.fullmatch, listed))
+    earlier = (at for at, name in enumerate(names) if int(name[17:33], 16) <= start)
+    return [os.path.join(directory, name) for name in names[max(earlier, default=0) :]]
 
 
 def read_wal(segments: Sequence[str], applied: int) -> EtcdWal:
@@ -133,19 +138,21 @@ def _records(segments: Sequence[str]) -> Iterator[tuple[_Kind, bytes]]:
     crc: int | None = None
     for path in segments:
         with open(path, "rb") as file:
-            data, offset = file.read(), 0
-        while head := int.from_bytes(data[offset : offset + _HEAD_BYTES], "little"):
-            start = offset + _HEAD_BYTES
-            end = start + (head & (1 << 56) - 1)
-            try:
-                kind, contents, crc = _verified(data[start:end], crc)
-            except (DecodeError, ValueError):
-                break
-            yield kind, contents
-            offset = end + (head >> 56 & 7)
-        if data.endswith(bytes(max(len(data) - offset, 0))):  # `rstrip` takes 0.2 s for 64 MB.
-            continue
-        if not (path == segments[-1] and _is_torn(data[offset:].rstrip(b"\0"), offset)):
+            size, offset = os.path.getsize(path), 0
+            while head := int.from_bytes(file.read(_HEAD_BYTES), "little"):
+                length = min(head & (1 << 56) - 1, size)
+                try:
+                    kind, contents, crc = _verified(file.read(length), crc)
+                except (DecodeError, ValueError):
+                    break
+                yield kind, contents
+                offset += _HEAD_BYTES + length + len(file.read(head >> 56 & 7))
+            file.seek(offset)
+            if all(map(_ZEROS.startswith, iter(partial(file.read, len(_ZEROS)), b""))):
+                continue  # Reading and stripping the rest takes 0.3 s for 64 MB.
+            file.seek(offset)
+            rest = file.read().rstrip(b"\0")
+        if not (path == segments[-1] and _is_torn(rest, offset)):
             raise ConversionError(f"{path} is damaged at byte {offset}")
 
 

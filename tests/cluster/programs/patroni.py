@@ -27,7 +27,7 @@ START_SECONDS = 60.0
 
 
 class Node:
-    """Patroni and its PostgreSQL server, both on loopback."""
+    """Patroni and its PostgreSQL server, both on loopback. `timing` is for a new cluster."""
 
     def __init__(self, name: str, root: Path, stores: list[str]) -> None:
         self.name = name
@@ -37,20 +37,20 @@ class Node:
         self._log = root / f"{name}.log"
         self._log.touch()
         self._settings = root / f"{name}.yml"
-        self._settings.write_text(yaml.safe_dump(self._configuration(stores)))
+        self._stores = stores
+        self.timing = {"ttl": 20, "loop_wait": 1, "retry_timeout": 5}  # That is the minimum `ttl`.
         self._process: subprocess.Popen[bytes] | None = None
 
-    def _configuration(self, stores: list[str]) -> dict[str, object]:
+    def _configuration(self) -> dict[str, object]:
         api = self._api.url.removeprefix("http://")
         postgres = {"username": "postgres"}
         return {
             "scope": "main",
             "name": self.name,
-            "etcd3": {"hosts": [url.removeprefix("http://") for url in stores]},
+            "etcd3": {"hosts": [url.removeprefix("http://") for url in self._stores]},
             "restapi": {"listen": api, "connect_address": api},
             "bootstrap": {
-                # This is Patroni's minimum `ttl`.
-                "dcs": {"ttl": 20, "loop_wait": 1, "retry_timeout": 5},
+                "dcs": self.timing,
                 "initdb": [{"auth": "trust"}, "no-sync"],
             },
             "postgresql": {
@@ -64,6 +64,7 @@ class Node:
         }
 
     def start(self) -> None:
+        self._settings.write_text(yaml.safe_dump(self._configuration()))
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 [str(PATRONI), str(self._settings)],

@@ -7,6 +7,8 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 from urllib.request import Request, urlopen
@@ -32,6 +34,7 @@ from tests.cluster.backups import ModelWriter, restore_into, served
 from tests.cluster.conftest import NewCluster
 from tests.cluster.eskerctl import all_of, ok, run
 from tests.cluster.etcd_programs import ANY_ETCD, Programs, needs_etcd, started
+from tests.cluster.grpc_client import GrpcClient
 from tests.cluster.harness import Cluster, Member, free_port
 from tests.cluster.json_client import ApiError
 from tests.cluster.operating import (
@@ -330,6 +333,45 @@ def test_halfway_through_the_switch_the_advice_is_to_finish_it(new_cluster: NewC
     for member in switched:
         refused = recover(member, "--lost=n1", "--yes")
         assert refused.returncode == 1 and "finish the switch" in refused.stderr
+
+
+def test_a_grpc_client_is_served_on_the_connection_that_it_made_during_the_switch(
+    new_cluster: NewCluster,
+) -> None:
+    """One that is turned away backs off, long after the pause. The metrics URL has no RPCs."""
+    (member,) = killed_etcd(new_cluster)
+    member.flags["listen-metrics-urls"] = metrics_url = f"http://127.0.0.1:{free_port()}"
+    member.command = COMMAND
+    member.start(failpoints="adopt.after_convert=sleep(3000)")
+    says(member, "converting etcd's database")
+    with (
+        closing(GrpcClient(member.client_url, 60)) as client,
+        closing(GrpcClient(metrics_url, 60)) as intruder,
+        ThreadPoolExecutor() as threads,
+    ):
+        served_put, refused_put = (threads.submit(c.put, b"k", b"v") for c in (client, intruder))
+        assert served_put.result() and refused_put.exception()
+
+
+@pytest.mark.parametrize("is_used", [True, False])
+def test_the_wal_is_read_from_the_newest_snapshot_that_etcd_would_use(
+    new_cluster: NewCluster, is_used: bool
+) -> None:
+    (member,) = cluster = started(new_cluster(1, snapshot_count=3), ANY_ETCD)
+    for _ in range(75):  # A segment has 64 MB.
+        member.client.put(b"filler", bytes(10**6))
+    member.client.put(b"color", b"red")
+    member.stop()
+    first, _ = sorted(member.data_dir.glob("member/wal/*.wal"))
+    if is_used:
+        overwrite(first, b"filler", b"broken")
+    else:  # The WAL has no marker for this file.
+        *older, newest = sorted(member.data_dir.glob("member/snap/*.snap"))
+        newest.rename(newest.with_name(f"{2:016x}-{1000:016x}.snap"))
+        for file in older:
+            file.unlink()
+    switch(cluster)
+    assert has_color(cluster)
 
 
 def test_a_switching_member_extends_systemd_s_timeout(
