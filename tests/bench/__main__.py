@@ -4,9 +4,10 @@
 
 PATTERN is a regular expression that selects rows by name; one that matches nothing lists them.
 DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` folder.
-The API server's row needs KUBE_APISERVER. The client's rows need `pip install aetcd`, and those of
-the recipes `pip install kazoo`, Java, and ZooKeeper from Debian or at ZOOKEEPER_JAR. Those of the
-jobs need Redis on the PATH or at REDIS_SERVER, PostgreSQL's programs in POSTGRES_BIN, and
+The rows of the API server and the switch need KUBE_APISERVER. The client's rows need
+`pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper from Debian
+or at ZOOKEEPER_JAR. Those of the jobs need Redis on the PATH or at REDIS_SERVER, PostgreSQL's
+programs in POSTGRES_BIN, and
 `pip install arq celery 'pgqueuer[asyncpg]' 'django<6' django-tasks-db 'psycopg[binary]'`, and then
 `pip install -U redis`, because Celery needs a later one than arq asks for.
 
@@ -41,6 +42,7 @@ from tests.bench import (  # noqa: F401
     lone_write,
     operations,
     recipes,
+    switch,
 )
 from tests.bench.rig import ROWS, Rig, Row
 from tests.cluster.etcd_programs import NO_REFERENCE, REFERENCE

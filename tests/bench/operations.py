@@ -133,19 +133,6 @@ def repair(rig: Rig, keys: int, value_bytes: int = 1000) -> None:
         _until(lambda: all_vote(cluster))
 
 
-@row("switch from etcd with {:,} keys of 5 kB", 100, 20_000, rival="")
-def switch(rig: Rig, keys: int) -> None:
-    """From SIGTERM for all of etcd's members until the next write."""
-    rig.side = "etcd"
-    cluster = rig.cluster(keys, 5000)
-    with rig.timed():
-        for member in reversed(cluster.members):
-            member.stop()
-            member.command = Member.command
-            member.start()
-        _until(lambda: cluster[0].client.put(b"probe", b"value"))
-
-
 @row("failover", 1, 1)
 def failover(rig: Rig, keys: int) -> None:
     """From SIGKILL for the leader until the next write."""

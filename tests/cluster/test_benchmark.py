@@ -5,9 +5,14 @@ import sys
 
 import pytest
 
+from tests.cluster.etcd_programs import needs_reference
 from tests.cluster.harness import ROOT
+from tests.cluster.programs.kubernetes import PROGRAM
 
 pytestmark = pytest.mark.compat
+needs_api_server = pytest.mark.skipif(
+    not PROGRAM, reason="KUBE_APISERVER does not name an API server"
+)
 
 
 @pytest.mark.parametrize(
@@ -21,6 +26,7 @@ pytestmark = pytest.mark.compat
         "revocation",
         "recipe: take",
         "jobs: done,",
+        pytest.param("switch", marks=[needs_reference, needs_api_server]),
     ],
 )
 def test_a_row_gives_figures(row):
