@@ -33,7 +33,6 @@ from rich.table import Table
 from esker.client import BlockingClient, Error, connect_blocking, rpcs
 from esker.client.probes import read_page
 from esker.node.config.load import ConfigError, load
-from esker.node.config.settings import READERS
 from esker.node.config.sources import RawSettings, read_arguments
 from esker.process.launcher import MemberProcess, initial_cluster
 from esker.process.restarts import RestartLoop, describe_end
@@ -115,7 +114,7 @@ class Child(MemberProcess):
 
 def read_flags(arguments: Sequence[str]) -> dict[str, str]:
     """Parse the member flags on the command line. Raises LocalError listing every problem."""
-    given = RawSettings(READERS)
+    given = RawSettings()
     read_arguments(given, arguments)
     found = {name: text for name, (text, _) in (given.values | given.unused).items()}
     own = [

@@ -26,7 +26,6 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Final
 
-from esker.mvcc.backend import Backend
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, FutureRevision
 from esker.mvcc.steps import PAIR_BYTES, LongWork, Steps, Work, finish, keys_in_slice
@@ -135,22 +134,14 @@ class Applier:
     """
 
     def __init__(
-        self,
-        store: Store,
-        backend: Backend,
-        lessor: Lessor,
-        alarms: Alarms,
-        members: Members,
-        *,
-        auth: AuthStore,
-        hit: Callable[[str], None],
-        hash_compactions: bool = False,
+        self, store: Store, hit: Callable[[str], None], *, hash_compactions: bool = False
     ) -> None:
+        backend = store.backend
         self.store = store
-        self.lessor = lessor
-        self.alarms = alarms
-        self.members = members
-        self.auth = auth
+        self.lessor = Lessor(backend)
+        self.alarms = Alarms(backend)
+        self.members = Members(backend)
+        self.auth = AuthStore(backend, self.lessor)
         self.lineage = Lineage(backend)
         self.downgrade = Downgrade(backend)
         self.quota = ClusterQuota(backend, hit)
@@ -164,7 +155,7 @@ class Applier:
             TxnRequest: self._txn,
             LeaseRevokeRequest: self._revoke,
             LeaseExpireRequest: self._expire,
-            **dict.fromkeys(auth.long_operations, self._long_auth),
+            **dict.fromkeys(self.auth.long_operations, self._long_auth),
         }
         """The requests that may touch very many keys or users."""
         self._execute: dict[type[Any], Callable[[Any], Response]] = {
@@ -176,10 +167,10 @@ class Applier:
             QuotaRequest: self._quota,
             PrefixQuotaRequest: self._prefix_quota,
             PrefixCountRequest: self._count_prefix,
-            MemberAttributesRequest: members.publish,
-            MemberUpdateRequest: members.update,
+            MemberAttributesRequest: self.members.publish,
+            MemberUpdateRequest: self.members.update,
             AuthTokenRequest: self._token,
-            **dict.fromkeys(auth.operations, self._auth),
+            **dict.fromkeys(self.auth.operations, self._auth),
         }
 
     @property
@@ -400,18 +391,7 @@ def restored_applier(
     store: Store, hit: Callable[[str], None], *, hash_compactions: bool = False
 ) -> Applier:
     """Return an applier for a restored store, with the other tables loaded from its backend."""
-    backend = store.backend
-    lessor = Lessor(backend)
-    applier = Applier(
-        store,
-        backend,
-        lessor,
-        Alarms(backend),
-        Members(backend),
-        auth=AuthStore(backend, lessor),
-        hit=hit,
-        hash_compactions=hash_compactions,
-    )
+    applier = Applier(store, hit, hash_compactions=hash_compactions)
     applier.restore(store)
     return applier
 

@@ -22,19 +22,18 @@ class Downgrade:
     def restore(self) -> None:
         self.target = (self._backend.get(CLUSTER, DOWNGRADE) or b"").decode()
 
-    def check(self, action: int) -> None:
-        """Raise DowngradeInProgress if one is already enabled, or NoDowngrade if none to cancel."""
-        if action == DowngradeAction.CANCEL and not self.target:
-            raise NoDowngrade
-        if action != DowngradeAction.CANCEL and self.target:
-            raise DowngradeInProgress
-
     def apply(self, request: DowngradeRequest) -> None:
-        """Enable or cancel a downgrade if `check` allows it. VALIDATE only runs the check."""
-        self.check(request.action)
-        if request.action == DowngradeAction.ENABLE:
-            self.target = request.version
-            self._backend.put(CLUSTER, DOWNGRADE, request.version.encode())
-        elif request.action == DowngradeAction.CANCEL:
+        """Enable, cancel or only validate a downgrade.
+
+        Raises DowngradeInProgress if one is already enabled, or NoDowngrade if none to cancel.
+        """
+        if request.action == DowngradeAction.CANCEL:
+            if not self.target:
+                raise NoDowngrade
             self.target = ""
             self._backend.delete(CLUSTER, DOWNGRADE)
+        elif self.target:
+            raise DowngradeInProgress
+        elif request.action == DowngradeAction.ENABLE:
+            self.target = request.version
+            self._backend.put(CLUSTER, DOWNGRADE, request.version.encode())

@@ -288,6 +288,12 @@ class Members:
     def get(self, number: int) -> Member | None:
         return self._members.get(number)
 
+    def require(self, number: int) -> Member:
+        member = self._members.get(number)
+        if member is None:
+            raise MemberNotFound
+        return member
+
     def list(self) -> builtins.list[Member]:
         """All members, sorted by ID."""
         return [self._members[number] for number in sorted(self._members)]
@@ -344,10 +350,10 @@ class Members:
             if member.ID in self._members or member.ID in self._removed:
                 raise MemberExists
             if change.replaces:
-                self._require(change.replaces)
+                self.require(change.replaces)
             self._check_urls(change.replaces, member.peerURLs)
             return
-        current = self._require(member.ID)
+        current = self.require(member.ID)
         if change.kind == ChangeKind.PROMOTE:
             if not current.isLearner:
                 raise NotLearner
@@ -375,7 +381,7 @@ class Members:
 
     def update(self, request: MemberUpdateRequest) -> MembersResponse:
         """Replace a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid, PeerUrlExists."""
-        current = self._require(request.ID)
+        current = self.require(request.ID)
         self._check_urls(request.ID, request.peerURLs)
         self._write(msgspec.structs.replace(current, peerURLs=request.peerURLs))
         self._changed()
@@ -383,7 +389,7 @@ class Members:
 
     def publish(self, request: MemberAttributesRequest) -> MembersResponse:
         """Store a started member's name, client URLs and version. Raises MemberNotFound."""
-        current = self._require(request.ID)
+        current = self.require(request.ID)
         self._write(
             msgspec.structs.replace(current, name=request.name, clientURLs=request.clientURLs)
         )
@@ -404,12 +410,6 @@ class Members:
         assert not self._removed & self._members.keys(), self._removed
         urls = [url for member in self._members.values() for url in member.peerURLs]
         assert len(urls) == len(set(urls)), urls
-
-    def _require(self, number: int) -> Member:
-        member = self._members.get(number)
-        if member is None:
-            raise MemberNotFound
-        return member
 
     def _check_urls(self, number: int, urls: Sequence[str]) -> None:
         if not urls:

@@ -117,7 +117,8 @@ class ProtobufCodec:
         part = response.range_response
         assert part is not None
         header = self._header(part.revision) if part.revision else b""
-        return b"".join(_as_field(1, [header, _write_range(part)]))
+        body = _write_range(part)
+        return b"".join((_tag(1, len(header) + len(body)), header, body))
 
     def _encode_watch(self, response: kv.WatchMessage) -> bytes:
         """Events are encoded once for all their watchers, and then only joined."""
@@ -256,11 +257,6 @@ def _chunks(response: Any, header: bytes) -> Steps[list[bytes]]:
             chunks = [header + write(response)]
             yield Work(len(chunks[0]), len(chunks[0]))
     return chunks
-
-
-def _as_field(number: int, chunks: list[bytes]) -> list[bytes]:
-    """Wrap the chunks of a message as a length-delimited field, without copying them."""
-    return [_tag(number, sum(map(len, chunks))), *chunks]
 
 
 def _kv_chunks(kvs: Any, encode: Callable[[Any], bytes]) -> Steps[list[bytes]]:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from esker.node.config.load import ConfigError, load
-from esker.node.config.settings import READERS, NodeConfig
+from esker.node.config.settings import NodeConfig
 from esker.node.config.sources import RawSettings, read_arguments
 from esker.protocol.secret import VARIABLE
 from esker.protocol.unix_sockets import CONTROL, SERVE_FOLDER, short_path
@@ -30,7 +30,7 @@ def load_beside(flags: Sequence[str], env_file: str) -> NodeConfig:
     """
     if env_file:
         return _load_file(flags, env_file)
-    given = RawSettings(READERS)
+    given = RawSettings()
     read_arguments(given, flags)
     data_dir, _ = given.values.get("data-dir", ("", ""))
     if data_dir and (launch := _ask_supervisor(data_dir)):

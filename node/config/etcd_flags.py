@@ -6,10 +6,11 @@ clients or peers would depend on behavior that esker does not have.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from esker.node.config import values
+from esker.node.config.settings import READERS
 
 EXPERIMENTAL = "experimental-"
 """etcd 3.6 dropped this prefix from most flags. esker accepts both names."""
@@ -146,17 +147,17 @@ GATES = {
 """The flag behind each of etcd's feature gates, or "" if there is none."""
 
 
-def canonical(name: str, known: Mapping[str, object]) -> str:
-    """Resolve an alias to its name in `known` or UNUSED. Unknown names are returned unchanged."""
+def canonical(name: str) -> str:
+    """Resolve an alias to its name in READERS or UNUSED. Unknown names are returned unchanged."""
     name = _ALIASES.get(name, name)
     short = name.removeprefix(EXPERIMENTAL)
-    return short if name not in known and (short in known or short in UNUSED) else name
+    return short if name not in READERS and (short in READERS or short in UNUSED) else name
 
 
-def is_boolean(name: str, known: Mapping[str, Callable[[str], object]]) -> bool:
-    name = canonical(name, known)
+def is_boolean(name: str) -> bool:
+    name = canonical(name)
     unused = UNUSED.get(name)
-    return name == "debug" or known.get(name) is values.boolean or bool(unused and unused.boolean)
+    return name == "debug" or READERS.get(name) is values.boolean or bool(unused and unused.boolean)
 
 
 def expand(name: str, text: str) -> Iterator[tuple[str, str]]:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from esker.node.config.etcd_flags import UNUSED
-from esker.node.config.settings import LOCAL_CLIENT, LOCAL_PEER, READERS, NodeConfig
+from esker.node.config.settings import LOCAL_CLIENT, LOCAL_PEER, NodeConfig
 from esker.node.config.sources import (
     RawSettings,
     read_arguments,
@@ -36,7 +36,7 @@ def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig
     """Load the configuration. `arguments` excludes the program name. Raises one ConfigError that
     lists every problem.
     """
-    raw = RawSettings(READERS)
+    raw = RawSettings()
     read_arguments(raw, arguments)
     read_environment(raw, environment)
     path, _ = raw.values.get("config-file", ("", ""))
@@ -52,7 +52,7 @@ def load(arguments: Sequence[str], environment: Mapping[str, str]) -> NodeConfig
 
 def _from_yaml(others: RawSettings, path: str) -> RawSettings:
     """Read an etcd YAML file, which replaces `others` entirely."""
-    raw = RawSettings(READERS)
+    raw = RawSettings()
     raw.errors.extend(others.errors)
     replaced = {where for _, where in (*others.values.values(), *others.unused.values())}
     if rest := sorted(replaced - {"--config-file", "ETCD_CONFIG_FILE"}):

@@ -11,10 +11,11 @@ honoring it could start the member in the wrong data directory.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from esker.node.config import values
 from esker.node.config.etcd_flags import UNUSED, canonical, expand, is_boolean
+from esker.node.config.settings import READERS
 
 _TLS_KEYS = {
     "cert-file",
@@ -59,9 +60,7 @@ class RawSettings:
     - `unparsable`: the error message for each flag whose value failed to parse.
     """
 
-    def __init__(self, readers: Mapping[str, Callable[[str], object]]) -> None:
-        """`readers` maps each flag to its parser."""
-        self.readers = readers
+    def __init__(self) -> None:
         self.values: dict[str, tuple[str, str]] = {}
         self.unused: dict[str, tuple[str, str]] = {}
         self.errors: list[str] = []
@@ -69,8 +68,8 @@ class RawSettings:
         self.unparsable: dict[str, str] = {}
 
     def knows(self, name: str) -> bool:
-        name = canonical(name, self.readers)
-        return name in self.readers or name in UNUSED or name in ("debug", "feature-gates")
+        name = canonical(name)
+        return name in READERS or name in UNUSED or name in ("debug", "feature-gates")
 
     def offer(self, name: str, text: str, where: str) -> None:
         """Record a value unless the flag is already set. An unknown flag is an error."""
@@ -78,8 +77,8 @@ class RawSettings:
             self.errors.append(f"{where}: unknown flag --{name}")
             return
         try:
-            for setting, value in expand(canonical(name, self.readers), text):
-                known = self.values if setting in self.readers else self.unused
+            for setting, value in expand(canonical(name), text):
+                known = self.values if setting in READERS else self.unused
                 known.setdefault(setting, (value, where))
         except ValueError as error:
             self.errors.append(f"{where}: {error}")
@@ -93,7 +92,7 @@ class RawSettings:
         parsed = {}
         for name, (text, where) in self.values.items():
             try:
-                parsed[name] = self.readers[name](text)
+                parsed[name] = READERS[name](text)
             except values.Adjusted as warning:
                 parsed[name] = warning.value
                 self.notes.append(f"{where}: {warning}")
@@ -115,14 +114,14 @@ def read_arguments(raw: RawSettings, arguments: Sequence[str]) -> None:
         name, equals, text = argument[2 if argument.startswith("--") else 1 :].partition("=")
         if not equals:
             text = _take_value(raw, name, rest)
-        last[canonical(name, raw.readers)] = (text, f"--{name}")
+        last[canonical(name)] = (text, f"--{name}")
     for name, (text, where) in last.items():
         raw.offer(name, text, where)
 
 
 def _take_value(raw: RawSettings, name: str, rest: list[str]) -> str:
     """Consume the value of a flag that has no `=`. For a boolean flag it is optional."""
-    if is_boolean(name, raw.readers):
+    if is_boolean(name):
         return rest.pop(0) if rest and rest[0] in values.BOOLEANS else "true"
     if not raw.knows(name):
         # The unknown flag is reported already. Skip its value to avoid a second error.
@@ -228,9 +227,9 @@ def _offer_yaml(raw: RawSettings, name: str, value: object, where: str) -> None:
         raw.notes.append(f"{where} is not an etcd setting and is ignored")
     elif not isinstance(value, str):
         raw.errors.append(f"{where}: expected a value or a list of values")
-    elif is_boolean(name, raw.readers):
+    elif is_boolean(name):
         raw.offer(name, _YAML_BOOLEANS.get(value.lower(), value), where)
-    elif raw.readers.get(canonical(name, raw.readers)) is values.duration_ms:
+    elif READERS.get(canonical(name)) is values.duration_ms:
         # In the YAML file, etcd reads a bare number as nanoseconds.
         raw.offer(name, f"{value}ns" if value.isdecimal() else value, where)
     else:

@@ -22,8 +22,6 @@ BOOLEANS = {
 
 _IPV4_IN_BRACKETS = re.compile(r"//\[([0-9.]+)\]")
 
-"""URL schemes for Unix sockets, without and with TLS."""
-
 
 def name(value: str) -> str:
     """A string that is sent to peers, so it must be valid UTF-8 (unlike a path)."""

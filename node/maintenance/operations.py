@@ -34,8 +34,6 @@ build. They can differ between members with equal data, so the whole-database ha
 
 
 class MaintenanceOperations:
-    """Defragments, hashes and copies the database without blocking the event loop."""
-
     def __init__(
         self, backend: LmdbBackend, replica: Replica, awaits_snapshot: Callable[[], bool]
     ) -> None:

@@ -29,6 +29,7 @@ from esker.node.apply.members import (
     encode_change,
     listed,
     new_id,
+    urls_of,
 )
 from esker.node.apply.requests import Caller
 from esker.node.apply.responses import MembersResponse
@@ -189,7 +190,7 @@ class MemberChanges(Feature):
         self, member_id: int, peer_urls: Sequence[str], caller: Caller
     ) -> MembersResponse:
         """Set a member's peer URLs. Raises MemberNotFound, MemberUrlsInvalid or PeerUrlExists."""
-        self._existing(member_id)
+        self.members.require(member_id)
         check_peer_urls(peer_urls)
         request = MemberUpdateRequest(member_id, list(peer_urls))
         response: MembersResponse = await self.consensus.ask(request, caller)
@@ -262,8 +263,7 @@ class MemberChanges(Feature):
         urls = request.peerURLs
         check_peer_urls(urls)
         members = self.members.list()
-        taken = {url for member in members for url in member.peerURLs}
-        if not taken.isdisjoint(urls):
+        if not urls_of(members).isdisjoint(urls):
             raise errors.PeerUrlExists
         if request.isLearner:
             if sum(member.isLearner for member in members) >= self.config.max_learners:
@@ -277,7 +277,7 @@ class MemberChanges(Feature):
         )
 
     async def _lead_remove(self, member_id: int) -> MembersResponse:
-        member = self._existing(member_id)
+        member = self.members.require(member_id)
         if self.config.strict_reconfig_check and not member.isLearner:
             # Do not count the departing voter, even if it is connected. It could help commit the
             # change and then stop, leaving too few connected voters.
@@ -286,7 +286,7 @@ class MemberChanges(Feature):
 
     async def _lead_promote(self, member_id: int) -> MembersResponse:
         try:
-            member = self._existing(member_id)
+            member = self.members.require(member_id)
             if not member.isLearner:
                 raise errors.NotLearner
             if not member.name or not self._caught_up(member_id):
@@ -301,12 +301,6 @@ class MemberChanges(Feature):
             raise
         self.promoted_total += 1
         return response
-
-    def _existing(self, member_id: int) -> Member:
-        member = self.members.get(member_id)
-        if member is None:
-            raise errors.MemberNotFound
-        return member
 
     def _voters(self, without: int = NONE, seconds: float = _CONNECTED_SECONDS) -> list[Voter]:
         return [

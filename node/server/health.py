@@ -9,14 +9,14 @@ A request can exclude alarms and checks by name. /livez and /readyz can also run
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import CLUSTER
 from esker.node.kv.reader import Reader
 from esker.node.replication.consensus import Consensus
+from esker.node.runtime.callbacks import wait_for_result
 from esker.node.server.counters import ApiCounters
 from esker.protocol.messages import AlarmType, RangeRequest
 from esker.protocol.status import status_of
@@ -36,8 +36,6 @@ _CHECKS = {
 
 
 class Health:
-    """The health checks of one member."""
-
     def __init__(
         self, consensus: Consensus, reader: Reader, alarms: Alarms, counters: ApiCounters
     ) -> None:
@@ -94,13 +92,9 @@ class Health:
 
     async def _read(self, *, serializable: bool) -> str:
         """Read one key, and return the error message or an empty string. The reader times out."""
-        future: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-
-        def done(result: object) -> None:
-            if not future.done():
-                future.set_result(result)
-
         request = RangeRequest(key=b"\0", limit=1, serializable=serializable, keys_only=True)
-        self._reader.read(request, done, CLUSTER)
-        result: Any = await future
-        return status_of(result).text if isinstance(result, Exception) else ""
+        try:
+            await wait_for_result(lambda done: self._reader.read(request, done, CLUSTER))
+        except Exception as error:
+            return status_of(error).text
+        return ""

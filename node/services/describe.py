@@ -27,8 +27,6 @@ DECODE_SECONDS = 20.0
 
 
 class DescribeService:
-    """The handler of Maintenance/Describe."""
-
     def __init__(self) -> None:
         self._running = asyncio.Lock()
         self._calls = 0

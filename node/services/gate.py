@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, assert_never
+from typing import Any
 
 from esker.node.apply.requests import Caller
 from esker.node.auth.access import AccessControl
@@ -93,15 +93,11 @@ class Gate:
         users = self._access
         if not users.enabled:
             return None
-        match access:
-            case Access.PUBLIC:
-                # Clients send their expired token even when they request a new one, and would retry
-                # forever if it were rejected.
-                return None
-            case Access.USER:
-                return users.identify(credentials.token, credentials.common_name)
-            case Access.ROOT:
-                identity = users.identify(credentials.token, credentials.common_name)
-                users.require_root(identity)
-                return identity
-        assert_never(access)
+        if access is Access.PUBLIC:
+            # Clients send their expired token even when they request a new one, and would retry
+            # forever if it were rejected.
+            return None
+        identity = users.identify(credentials.token, credentials.common_name)
+        if access is not Access.USER:
+            users.require_root(identity)
+        return identity

@@ -31,10 +31,7 @@ JOBS_MAX = 2
 
 
 class JobService:
-    """The handler of Maintenance/Job.
-
-    `accept(user, peer)` returns the protocol for a connection that counts as that client's.
-    """
+    """`accept(user, peer)` returns the protocol for a connection that counts as that client's."""
 
     def __init__(
         self,

@@ -45,8 +45,6 @@ def check_range_stream(request: RangeRequest) -> None:
 
 
 class RangeStreamService:
-    """Streams ranges from the state that `reader` reads."""
-
     def __init__(self, reader: Reader, tasks: RequestTasks) -> None:
         self._reader = reader
         self._tasks = tasks

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, FutureRevision
@@ -36,13 +36,13 @@ SAMPLES_PER_INTERVAL = 10
 REVISION_CHECK_MS = 300_000
 
 
-class Policy(Protocol):
+class Policy:
     """Decides when to compact.
 
     `AutoCompactor` calls `tick` regularly, and `succeeded` once the returned revision is compacted.
     """
 
-    paused: bool
+    paused = True
     """True unless this member leads. `tick` then samples the revision, and leaves routine
     compactions to the leader.
     """
@@ -52,6 +52,7 @@ class Policy(Protocol):
 
     def tick(self, now_ms: float, revision: int) -> int | None:
         """Given the current revision, return the revision to compact now, or None."""
+        raise NotImplementedError
 
     def succeeded(self, target: int, now_ms: float) -> None:
         """Record that `target` is compacted, by this proposal or by an earlier one."""
@@ -65,7 +66,7 @@ class _Sample(NamedTuple):
     revision: int
 
 
-class Periodic:
+class Periodic(Policy):
     """Keeps the last `retention_ms` milliseconds of history.
 
     It holds one retention period of (time, revision) samples plus one more, so the oldest sample's
@@ -78,7 +79,6 @@ class Periodic:
 
     def __init__(self, retention_ms: int, now_ms: float, revision: int) -> None:
         assert retention_ms > 0, retention_ms
-        self.paused = True
         self._retention_ms = retention_ms
         self._interval_ms = min(retention_ms, INTERVAL_MAX_MS)
         self.wait_ms = self._interval_ms / SAMPLES_PER_INTERVAL
@@ -113,13 +113,12 @@ class Periodic:
         self._last_ms = now_ms
 
 
-class ByRevision:
+class ByRevision(Policy):
     """Keeps the last `retention` revisions, checking every five minutes."""
 
     def __init__(self, retention: int) -> None:
         assert retention > 0, retention
-        self.paused = True
-        self.wait_ms: float = REVISION_CHECK_MS
+        self.wait_ms = REVISION_CHECK_MS
         self._retention = retention
         self._last_target = 0
 
@@ -129,9 +128,6 @@ class ByRevision:
 
     def succeeded(self, target: int, now_ms: float) -> None:
         self._last_target = target
-
-    def compaction_applied(self, now_ms: float) -> None:
-        """This policy does not depend on when the last compaction happened."""
 
 
 def new_policy(mode: str, retention: int, now_ms: float, revision: int) -> Policy | None:

@@ -17,6 +17,7 @@ from esker.mvcc.state import FIRST_REV
 from esker.mvcc.store import Store
 from esker.node.config.settings import FLOOR_MS
 from esker.node.replication.replica import Replica
+from esker.node.space.auto_compactor import Policy
 from esker.node.space.meter import ROW_BYTES, SAMPLE_BYTES, SAMPLE_ROWS, superseded_bytes
 
 HISTORY_BYTES_MIN = 8 << 20
@@ -27,8 +28,8 @@ CHECK_MS, FIRST_CHECK_MS = 1_000, 50
 """The first check comes early, because a script's member may never run for a second."""
 
 
-class ByLiveData:
-    """Implements `auto_compactor.Policy`.
+class ByLiveData(Policy):
+    """`window_ms` is the undo window.
 
     - `_recent`, `_young`: (time, revision) within the floor, and then within the undo window.
     - `_past_floor`, `_past_window`: the newest revisions that are older than those.
@@ -36,8 +37,7 @@ class ByLiveData:
     """
 
     def __init__(self, replica: Replica, window_ms: float) -> None:
-        self.paused = True
-        self.wait_ms: float = FIRST_CHECK_MS
+        self.wait_ms = FIRST_CHECK_MS
         self._replica, self._window_ms = replica, window_ms
         self._recent: deque[tuple[float, int]] = deque()
         self._young: deque[tuple[float, int]] = deque()
@@ -65,12 +65,6 @@ class ByLiveData:
     def _expired(self, store: Store) -> int:
         is_large = self._past_window > store.compact_rev and _exceeds(store, 0, store.current_rev)
         return self._past_window if is_large else 0
-
-    def succeeded(self, target: int, now_ms: float) -> None:
-        """The next check sees the compact revision, so there is nothing to record."""
-
-    def compaction_applied(self, now_ms: float) -> None:
-        """Likewise."""
 
 
 def _outgrown(store: Store) -> int:

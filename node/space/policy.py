@@ -27,6 +27,7 @@ from prometheus_client.core import GaugeMetricFamily
 
 from esker.node.config.settings import FLOOR_MS
 from esker.node.runtime.feature import Feature
+from esker.node.space.auto_compactor import Policy
 from esker.node.space.meter import Usage
 
 CHECK_MS = 1_000
@@ -59,8 +60,8 @@ class _Sample(NamedTuple):
     superseded: int
 
 
-class BySpace(Feature):
-    """Implements `auto_compactor.Policy`.
+class BySpace(Policy, Feature):
+    """Compacts by the table above. `usage()` reads the meter.
 
     - `share`: the fraction of the space beside the live data that old history may take.
     - `window_ms`: history younger than this is compacted only if the room is needed.
@@ -74,8 +75,7 @@ class BySpace(Feature):
     def __init__(
         self, usage: Callable[[], Usage], *, share: float, window_ms: float, floor_ms: int
     ) -> None:
-        self.paused = True
-        self.wait_ms: float = CHECK_MS
+        self.wait_ms = CHECK_MS
         self._usage = usage
         self._history_per_free = share / (1 - share)
         self._window_ms = window_ms
@@ -170,12 +170,6 @@ class BySpace(Feature):
             if len(old) > 1 and _distance(old[-2], old[-1]) <= step:
                 old.pop()
             old.append(self._recent.popleft())
-
-    def succeeded(self, target: int, now_ms: float) -> None:
-        """The next check sees the compact revision, so there is nothing to record."""
-
-    def compaction_applied(self, now_ms: float) -> None:
-        """Likewise."""
 
     def metrics(self) -> Iterator[Metric]:
         yield GaugeMetricFamily(

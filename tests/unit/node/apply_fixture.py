@@ -6,11 +6,7 @@ from collections.abc import Callable
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import MvccError
-from esker.node.apply.alarm import Alarms
-from esker.node.apply.applier import UNFINISHED, Applier
-from esker.node.apply.auth_store import AuthStore
-from esker.node.apply.lessor import Lessor
-from esker.node.apply.members import Members
+from esker.node.apply.applier import UNFINISHED, restored_applier
 from esker.node.apply.requests import Caller, Request, encode
 from esker.protocol.errors import ApplyError
 from esker.protocol.messages import (
@@ -39,20 +35,11 @@ class Machine:
     ) -> None:
         self.backend = backend or MemoryBackend()
         self.store = restored(self.backend)
-        self.lessor = Lessor(self.backend)
-        self.alarms = Alarms(self.backend)
-        self.members = Members(self.backend)
-        self.auth = AuthStore(self.backend, self.lessor)
-        self.applier = Applier(
-            self.store,
-            self.backend,
-            self.lessor,
-            self.alarms,
-            self.members,
-            auth=self.auth,
-            hit=hit,
-        )
-        self.applier.restore(self.store)
+        self.applier = restored_applier(self.store, hit)
+        self.lessor = self.applier.lessor
+        self.alarms = self.applier.alarms
+        self.members = self.applier.members
+        self.auth = self.applier.auth
         self.jobs: list[Compaction] = []
         self.applier.compaction_observers.append(self.jobs.append)
         self.index, self.term = self.backend.applied()[0], 1

@@ -12,7 +12,7 @@ import pytest
 
 from esker.node.apply.auth_store import AuthStore
 from esker.node.apply.lessor import Lessor
-from esker.node.apply.members import ChangeKind, decode_change
+from esker.node.apply.members import ChangeKind, Members, decode_change
 from esker.node.apply.requests import Caller, Identity
 from esker.node.apply.responses import MembersResponse
 from esker.node.auth.access import AccessControl
@@ -163,11 +163,9 @@ class FakeCluster:
         self.member_id, self.leader = 1, leader
         self.request_timeout = 1.0
         self.applied_index = 9
-        self.table = {
-            1: Member(1, "a", peerURLs=["http://a:1"]),
-            2: Member(2, "l", peerURLs=["http://l:1"], isLearner=True),
-        }
-        self.members = SimpleNamespace(list=lambda: list(self.table.values()), get=self.table.get)
+        self.members = Members(MemoryBackend())
+        learner = Member(2, "l", peerURLs=["http://l:1"], isLearner=True)
+        self.members.bootstrap([Member(1, "a", peerURLs=["http://a:1"]), learner])
         self.config = SimpleNamespace(
             strict_reconfig_check=True, initial_cluster_token="t", max_learners=1
         )
@@ -243,7 +241,7 @@ async def test_changes_that_the_leader_rejects() -> None:
     with pytest.raises(LearnerNotReady):
         await changes.promote(2, None)
     cluster.match = 90
-    cluster.table[2].name = ""
+    cluster.members.require(2).name = ""
     with pytest.raises(LearnerNotReady):
         await changes.promote(2, None)
     with pytest.raises(NotLearner):
