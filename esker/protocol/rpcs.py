@@ -2,7 +2,7 @@
 
     response = await client.call(rpcs.MEMBER_LIST, MemberListRequest(linearizable=True))
 
-`node.services.table` gives each RPC its handler.
+`node.member.methods` gives each RPC its handler.
 """
 
 from __future__ import annotations

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Sequence
-from math import inf
 from typing import Any, Final
 
 from esker.mvcc.kv import WatchMessage
@@ -12,7 +11,7 @@ from esker.mvcc.watch.watch_stream import WatchStream
 from esker.node.activity.audit import METHODS, Audit
 from esker.node.activity.call_log import Call, CallLog
 from esker.node.apply.txn import is_read_only
-from esker.node.runtime.histograms import Durations, Series, doubling
+from esker.node.runtime.histograms import Histogram, Series, doubling
 from esker.node.runtime.memory import Account
 from esker.node.runtime.scheduler import Scheduler
 from esker.node.traffic.counting import Cell, Subject, Traffic
@@ -26,10 +25,6 @@ SMALL_BYTES: Final = 8 << 10
 exactly, it counts only one in SAMPLING of the small ones, chosen at random.
 """
 
-_LATENCIES = 0.0001, 17
-LATENCY_BOUNDS = (*doubling(*_LATENCIES), inf)
-"""Upper bounds in seconds, from 0.1 ms to 6.5 s."""
-
 _TIMED: Final = frozenset(("KV/Range", "KV/Put", "KV/DeleteRange", "KV/Txn"))
 _CLAIMS = (m.LockRequest, m.CampaignRequest, m.LeaderRequest)
 
@@ -38,19 +33,19 @@ class Observer:
     """Passes calls to the logs and, during a measurement, counts them.
 
     - `traffic`: the measurement in progress. Without one, nothing is counted.
-    - `latencies`: those of the reads and writes so far, with LATENCY_BOUNDS.
+    - `latencies`: those of the reads and writes so far, in buckets from 0.1 ms to 6.5 s.
     - `_durations`: of all unary calls, by (method, whether it failed).
     - `watching`: the connection and the user of each open watch stream.
     - `_waiting`: the callers of `measure`.
     """
 
     def __init__(
-        self, log: CallLog, scheduler: Scheduler, durations: Durations, audit: Audit | None
+        self, log: CallLog, scheduler: Scheduler, durations: Histogram, audit: Audit | None
     ) -> None:
         self.log = log
         self._audit = audit
         self.traffic: Traffic | None = None
-        self.latencies = Series(*_LATENCIES)
+        self.latencies = Series(doubling(0.0001, 17))
         self.watching: dict[WatchStream, tuple[Account, str]] = {}
         self._scheduler = scheduler
         self._durations = durations

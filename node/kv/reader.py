@@ -22,7 +22,6 @@ from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.pairs import bytes_of
 from esker.mvcc.steps import SLICE_BYTES, LongWork
 from esker.mvcc.store import Store
-from esker.node.apply.alarm import Alarms
 from esker.node.apply.requests import Caller
 from esker.node.apply.txn import is_serializable, range_steps, read_key, read_txn_steps
 from esker.node.auth.access import AccessControl
@@ -30,7 +29,7 @@ from esker.node.replication.admission import Admission
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.replica import Replica
 from esker.node.runtime.callbacks import Cancel, Done, TimedDone
-from esker.node.runtime.histograms import Durations
+from esker.node.runtime.histograms import Histogram, by_outcome, doubling
 from esker.node.runtime.memory import SMALL_BYTES, Hold
 from esker.node.runtime.scheduler import Scheduler
 from esker.protocol import errors
@@ -59,10 +58,7 @@ def response_bytes(response: object) -> int:
 
 
 class Reader:
-    """Starts reads. `fail(error)` stops the member, and is called if its database is unreadable.
-
-    `range_seconds` has the times from the first slice of a range to the last, by outcome.
-    """
+    """Starts reads. `fail(error)` stops the member, and is called if its database is unreadable."""
 
     def __init__(
         self,
@@ -71,7 +67,6 @@ class Reader:
         consensus: Consensus,
         admission: Admission,
         access: AccessControl,
-        alarms: Alarms,
         scheduler: Scheduler,
         fail: Callable[[BaseException], None],
     ) -> None:
@@ -79,10 +74,15 @@ class Reader:
         self.access = access
         self.scheduler = scheduler
         self.fail = fail
-        self.range_seconds = Durations(0.0001, 20)
+        self.range_seconds = Histogram(
+            "etcd_server_range_duration_seconds",
+            "Time to read a range, without the wait for the leader's confirmation.",
+            doubling(0.0001, 20),
+            by_outcome,
+        )
         self._consensus = consensus
         self._admission = admission
-        self._alarms = alarms
+        self._alarms = replica.applier.alarms
 
     def read(
         self,

@@ -3,7 +3,8 @@
 lifecycle    starts it, with `node.identity`, and runs it
 build        opens the disk and the network, and creates the replica and the Raft driver
 parts        creates the objects that serve requests
-client_port  creates the services and the server in front of them
+methods      creates the services, and binds each RPC to its handler
+client_port  creates the server in front of them
 run          starts and stops everything, with `shutdown` and `step_down`
 metrics      what /metrics reports
 history      the last day's rates, latencies and sizes, for the console

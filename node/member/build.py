@@ -33,7 +33,7 @@ from esker.node.identity.spec import SpecSource
 from esker.node.identity.start import Memory, Start
 from esker.node.identity.survey import Lookout, spoken
 from esker.node.kv.watches import Watches
-from esker.node.member.parts import Parts, compose
+from esker.node.member.parts import Parts
 from esker.node.member.run import RunningMember
 from esker.node.member.seams import Seams
 from esker.node.member.shutdown import Shutdown
@@ -289,13 +289,12 @@ class Builder:
             loop,
             # Stop the driver first: it must not acknowledge entries that are not on disk.
             failed=lambda error: driver.fail(error),  # noqa: PLW0108 - it is created below
-            observe=histograms.wal_fsync.of().observe,
-            observe_write=histograms.wal_write.of().observe,
+            observe=histograms.wal_fsync.observe,
+            observe_write=histograms.wal_write.observe,
         )
-        scheduler = Scheduler(loop.call_soon, loop.time)
         watches = Watches(
             replica,
-            scheduler=scheduler,
+            scheduler=Scheduler(loop.call_soon, loop.time),
             progress_ms=config.watch_progress_notify_interval,
             jitter=identity.member_id % 1000 / 1000,
             limits=seams.watch_limits,
@@ -317,12 +316,11 @@ class Builder:
             observe_marker=histograms.marker_fsync.observe,
         )
         driver.tick_observers += tell_wal, opened.backend.poll
-        parts = compose(
+        parts = Parts(
             config,
             identity,
             backend=opened.backend,
             replica=replica,
-            scheduler=scheduler,
             watches=watches,
             driver=driver,
             transport=transport,

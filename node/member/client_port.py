@@ -1,6 +1,4 @@
-"""The client port of a member: creates the services of its API, and the HTTP server in front of
-them.
-"""
+"""The client port of a member: the server in front of the services of its API."""
 
 from __future__ import annotations
 
@@ -10,7 +8,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from math import inf
 
 from esker.node.activity.audit import Audit
@@ -23,6 +20,7 @@ from esker.node.codec.json_codec import JsonCodec
 from esker.node.codec.protobuf_codec import ProtobufCodec
 from esker.node.config.settings import NodeConfig
 from esker.node.member.history import History, Reading, read
+from esker.node.member.methods import bind_methods
 from esker.node.member.metrics import render
 from esker.node.member.parts import Parts
 from esker.node.net.tls import Tls
@@ -39,25 +37,10 @@ from esker.node.server.routes import Route, routes_of
 from esker.node.server.server import HttpServer, connections_max
 from esker.node.server.site import Site
 from esker.node.server.sniffer import Sniffer
-from esker.node.services import table
-from esker.node.services.auth import AuthService
-from esker.node.services.claims import Claims
-from esker.node.services.cluster import ClusterService
-from esker.node.services.describe import DescribeService
-from esker.node.services.election import ElectionService
 from esker.node.services.gate import Gate
 from esker.node.services.health import health_methods
 from esker.node.services.jobs import JobService
-from esker.node.services.kv import Kv
-from esker.node.services.lease import KeepAliveStream, LeaseService
-from esker.node.services.lock import LockService
-from esker.node.services.maintenance import MaintenanceService
-from esker.node.services.member_maintenance import MemberMaintenance
-from esker.node.services.range_stream import RangeStreamService
 from esker.node.services.request_tasks import RequestTasks
-from esker.node.services.times import TimesService
-from esker.node.services.top import TopService
-from esker.node.services.watch import WatchSession
 from esker.node.web.origins import OriginPolicy
 
 GRPC_OVERHEAD_BYTES = 512 << 10
@@ -95,9 +78,8 @@ class ClientPort:
 
 
 def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> ClientPort:
-    """Create the services and the server, and give each object the parts that it uses."""
     config, consensus, access, replica = parts.config, parts.consensus, parts.access, parts.replica
-    loop, applier, watches = asyncio.get_running_loop(), replica.applier, parts.watches
+    loop, applier = asyncio.get_running_loop(), replica.applier
     tasks, log = RequestTasks(parts.scheduler), CallLog(config, parts.driver.wal.longest_wait)
     audit = changes = None
     if audit_file is not None:
@@ -105,50 +87,9 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
         changes = ChangeAudit(audit_file.add, config.name, replica)
     observer = Observer(log, parts.scheduler, parts.histograms.requests, audit)
 
-    def metrics() -> bytes:
-        own = audit_file.metrics() if audit_file else ()
-        return render(chain(parts.metrics(), own), parts.histograms, counters)
-
-    def revision() -> int:
-        return replica.store.current_rev  # A snapshot replaces the store.
-
-    kv = Kv(consensus, parts.reader, replica.compactor)
-    lease = LeaseService(
-        consensus, revision, access, applier.lessor, parts.leases, checkpoint=tasks.checkpoint
-    )
-    claims = Claims(consensus, kv, watches, tasks.current_call)
-    maintenance = MaintenanceService(
-        consensus,
-        replica,
-        parts.database,
-        parts.histograms,
-        parts.space_reports,
-        quota=parts.quota,
-    )
-    methods = table.bind(
-        kv=kv,
-        range_stream=RangeStreamService(parts.reader, tasks),
-        open_watch=partial(WatchSession, access, watches),
-        lease=lease,
-        open_keep_alive=partial(KeepAliveStream, lease, tasks),
-        cluster=ClusterService(consensus, applier.members, parts.member_changes),
-        maintenance=maintenance,
-        any_member=MemberMaintenance(consensus, maintenance, parts.other_members),
-        describe=DescribeService(),
-        jobs=JobService(
-            lambda user, peer: Sniffer(clients, lambda _: user, peer), tasks.current_call
-        ),
-        times=TimesService(parts.revision_times, revision),
-        top=TopService(observer, consensus.member_id, applier.members, parts.other_members),
-        auth=AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint),
-        lock=LockService(claims),
-        election=ElectionService(access, claims, watches),
-        txn_ops_max=config.max_txn_ops,
-    )
-    facts, timed = parts.space_diagnosis.facts, config.metrics == "extensive"
-    counters, gate = ApiCounters(methods), Gate(consensus, access)
-    for method in methods:
-        table.complete(method, gate, tasks, facts=facts, timed=timed)
+    jobs = JobService(lambda user, peer: Sniffer(clients, lambda _: user, peer), tasks.current_call)
+    gate = Gate(consensus, access)
+    counters = ApiCounters(bind_methods(parts, tasks, gate, observer=observer, jobs=jobs))
 
     encoding = parts.cluster_id, consensus.member_id, consensus.get_term, config.max_txn_ops
     calls = Calls(
@@ -165,7 +106,7 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
     pages = Pages(
         parts.scheduler,
         Health(consensus, parts.reader, applier.alarms, counters),
-        metrics,
+        lambda: render(parts, counters, audit_file.metrics() if audit_file else ()),
         partial(_variables, consensus, replica, connections),
         lambda: history.page(loop.time()),
     )

@@ -6,15 +6,11 @@ stored in ring buffers. A restart clears the history.
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Iterable, Mapping
-from itertools import accumulate
+from collections import deque
+from collections.abc import Mapping
 from typing import NamedTuple
 
-from prometheus_client import Metric
-
-from esker.node.activity.observer import LATENCY_BOUNDS, Observer
-from esker.node.member.metrics import wal_fsync
+from esker.node.activity.observer import Observer
 from esker.node.replication.replica import Replica
 from esker.node.runtime.histograms import Histograms
 from esker.node.runtime.quantile import Buckets, quantile, since
@@ -57,25 +53,13 @@ def read(
             "revisions": replica.store.current_rev,
         },
         histograms={
-            "request": dict(
-                zip(LATENCY_BOUNDS, accumulate(observer.latencies.counts), strict=True)
-            ),
-            "round_trip": _buckets(histograms.round_trips.collect()),
-            "fsync": _buckets([wal_fsync(histograms)]),
-            "commit": _buckets(histograms.backend_commit.collect()),
+            "request": observer.latencies.buckets(),
+            "round_trip": histograms.round_trips.buckets(),
+            "fsync": histograms.wal_fsync.buckets(),
+            "commit": histograms.backend_commit.buckets(),
         },
         sizes={"in_use": size.in_use, "file": size.size},
     )
-
-
-def _buckets(histogram: Iterable[Metric]) -> Buckets:
-    """Add up a histogram's buckets over all its labels."""
-    buckets: Counter[float] = Counter()
-    for metric in histogram:
-        for sample in metric.samples:
-            if "le" in sample.labels:
-                buckets[float(sample.labels["le"])] += int(sample.value)
-    return buckets
 
 
 class History:

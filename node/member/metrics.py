@@ -13,30 +13,21 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
-from itertools import accumulate, chain
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from types import SimpleNamespace
-from typing import Any
 
 from prometheus_client import Metric, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION
-from esker.node.apply.members import Members
-from esker.node.config.settings import NodeConfig
-from esker.node.kv.reader import Reader
-from esker.node.replication.consensus import Consensus
-from esker.node.replication.replica import Replica
+from esker.node.member.parts import Parts
 from esker.node.runtime.build import build_name
-from esker.node.runtime.histograms import Durations, Histograms
-from esker.node.runtime.memory import MemoryBudget
+from esker.node.runtime.histograms import rpc_labels
 from esker.node.server.counters import ApiCounters
 from esker.node.services.methods import Method
-from esker.protocol.rpcs import Kind
 from esker.protocol.status import CODE_NAMES
 from esker.raft.core.versions import PROTOCOL_VERSION
-from esker.raft.net.tcp_transport import TcpTransport
 
 _STARTED = time.time()
 
@@ -46,26 +37,26 @@ _ADDED_TOTAL = re.compile(
 """prometheus_client appends `_total` to every counter, but these four lack it in etcd."""
 
 
-def render(metrics: Iterable[Metric], histograms: Histograms, api: ApiCounters) -> bytes:
+def render(parts: Parts, api: ApiCounters, more: Iterable[Metric] = ()) -> bytes:
     """Return the current values in Prometheus's text format, spelled as etcd spells them.
 
     Go prints whole numbers without `.0`, and scripts that were written for etcd match on that.
     """
-    timings = [
-        _as_in_go(each) for each in (*histograms.collect(), _rpc_latency(api)) if each.samples
-    ]
-    collector = SimpleNamespace(collect=lambda: chain(metrics, _api(api), _process(), timings))
-    page = _ADDED_TOTAL.sub(rb"\1", generate_latest(collector)).replace(b".0\n", b"\n")
+    metrics = chain(
+        _raft(parts),
+        _member(parts),
+        _store(parts),
+        _peers(parts),
+        _api(api),
+        _process(),
+        parts.histograms.metrics(),
+        (parts.reader.range_seconds.metric(), parts.replica.apply_seconds.metric()),
+        *(feature.metrics() for feature in parts.features),
+        more,
+    )
+    page = generate_latest(SimpleNamespace(collect=lambda: metrics))
+    page = _ADDED_TOTAL.sub(rb"\1", page).replace(b".0\n", b"\n")
     return page + "".join(_handled(api.methods)).encode()
-
-
-def _as_in_go(histogram: Metric) -> Metric:
-    """Drop a histogram's `_created` samples, and write its bounds as `le="1"`, not `le="1.0"`."""
-    histogram.samples = [each for each in histogram.samples if not each.name.endswith("_created")]
-    for sample in histogram.samples:
-        if "le" in sample.labels:
-            sample.labels["le"] = sample.labels["le"].removesuffix(".0")
-    return histogram
 
 
 def _counters(prefix: str, **rows: tuple[str, float]) -> list[Metric]:
@@ -84,7 +75,8 @@ def _info(name: str, description: str, label: str, value: str) -> Metric:
     return gauge
 
 
-def of_raft(consensus: Consensus, replica: Replica, late_ticks: int) -> Iterator[Metric]:
+def _raft(parts: Parts) -> Iterator[Metric]:
+    consensus, replica = parts.consensus, parts.replica
     yield from _gauges(
         "etcd_server_",
         has_leader=("1 if this member has a leader.", consensus.leader != 0),
@@ -111,15 +103,14 @@ def of_raft(consensus: Consensus, replica: Replica, late_ticks: int) -> Iterator
         read_indexes_failed_total=("Failed linearizable reads.", reads.failed_total),
         heartbeat_send_failures_total=(
             "Raft ticks that ran late, delaying their heartbeats.",
-            late_ticks,
+            parts.driver.late_ticks,
         ),
     )
 
 
-def of_member(
-    config: NodeConfig, own: int, replica: Replica, budget: MemoryBudget, quota: int
-) -> Iterator[Metric]:
-    members = replica.applier.members
+def _member(parts: Parts) -> Iterator[Metric]:
+    config, budget, members = parts.config, parts.budget, parts.replica.applier.members
+    own, quota = parts.consensus.member_id, parts.quota.bytes
     waiting = sum(bool(account.waiters) for account in budget.waiting)
     yield from _gauges(
         "esker_",
@@ -162,9 +153,9 @@ def of_member(
     yield _info("esker_build", "Whether the hot modules are compiled.", "build", build_name())
 
 
-def of_store(replica: Replica, backend: LmdbBackend, log_bytes: int) -> Iterator[Metric]:
-    store, counts = replica.store.status(), replica.store.counts
-    size, info = backend.size(), backend.info()
+def _store(parts: Parts) -> Iterator[Metric]:
+    store, counts = parts.replica.store.status(), parts.replica.store.counts
+    size, info = parts.backend.size(), parts.backend.info()
     yield from _gauges(
         "etcd_mvcc_db_",
         total_size_in_bytes=("Size of the database file.", size.size),
@@ -180,7 +171,7 @@ def of_store(replica: Replica, backend: LmdbBackend, log_bytes: int) -> Iterator
             "1 while the database is being defragmented.",
             info.rebuilding == "defrag",
         ),
-        wal_write_bytes_total=("Bytes written to the WAL.", log_bytes),
+        wal_write_bytes_total=("Bytes written to the WAL.", parts.log_bytes()),
     )
     yield from _gauges(
         "etcd_debugging_mvcc_",
@@ -199,7 +190,7 @@ def of_store(replica: Replica, backend: LmdbBackend, log_bytes: int) -> Iterator
         )
 
 
-def of_peers(own: int, members: Members, transport: TcpTransport) -> Iterator[Metric]:
+def _peers(parts: Parts) -> Iterator[Metric]:
     def counter(name: str, description: str, *labels: str) -> CounterMetricFamily:
         return CounterMetricFamily("etcd_network_" + name, description, labels=labels)
 
@@ -211,7 +202,8 @@ def of_peers(own: int, members: Members, transport: TcpTransport) -> Iterator[Me
     active = GaugeMetricFamily(
         "etcd_network_active_peers", "1 if a peer is connected.", labels=["Local", "Remote"]
     )
-    local = f"{own:x}"
+    members, transport = parts.replica.applier.members, parts.transport
+    local = f"{parts.consensus.member_id:x}"
     for member, counters in transport.counters.items():
         peer = f"{member:x}"
         sent.add_metric([peer], counters.sent_bytes)
@@ -230,100 +222,6 @@ def of_peers(own: int, members: Members, transport: TcpTransport) -> Iterator[Me
     yield from (sent, received, dropped, failed, active, lost, known)
 
 
-_ETCD_NAMES = {
-    "Compact": "Compaction",
-    "AuthToken": "Authenticate",
-    "LeaseExpire": "LeaseRevoke",
-    "MemberAttributes": "ClusterMemberAttrSet",
-    "Downgrade": "DowngradeInfoSet",
-}
-"""etcd's label for a method or a type of log entry, where esker's name differs."""
-_TIMED_METHODS = ("KV/", "Auth/", "Lease/LeaseGrant", "Lease/LeaseRevoke", "Maintenance/Alarm")
-"""Prefixes of the methods whose duration etcd reports. Others, such as Lock, wait by design."""
-
-
-def _etcd_name(name: str) -> str:
-    """
-    >>> [_etcd_name(name) for name in ("Put", "Compact", "RoleAdd")]
-    ['Put', 'Compaction', 'AuthRoleAdd']
-    """
-    return "Auth" + name if name.startswith(("User", "Role")) else _ETCD_NAMES.get(name, name)
-
-
-def of_durations(histograms: Histograms, reader: Reader, replica: Replica) -> Iterator[Metric]:
-    def outcome(failed: bool) -> dict[str, str]:
-        return {"success": "false" if failed else "true"}
-
-    def request(method: str, failed: bool) -> dict[str, str] | None:
-        if not method.startswith(_TIMED_METHODS):
-            return None
-        return {"type": _etcd_name(method.partition("/")[2]), **outcome(failed)}
-
-    def entry(kind: type, failed: bool) -> dict[str, str]:
-        name = _etcd_name(kind.__name__.removesuffix("Request"))
-        return {"version": "v3", "op": name, **outcome(failed)}
-
-    yield _histogram(
-        "etcd_server_request_duration_seconds",
-        "Time from the arrival of a request to its response, by type.",
-        histograms.requests,
-        request,
-    )
-    yield _histogram(
-        "etcd_server_range_duration_seconds",
-        "Time to read a range, without the wait for the leader's confirmation.",
-        reader.range_seconds,
-        lambda _, failed: outcome(failed),
-    )
-    yield _histogram(
-        "etcd_server_apply_duration_seconds",
-        "Time to execute a committed entry, by operation.",
-        replica.apply_seconds,
-        entry,
-    )
-    yield _histogram(
-        "etcd_disk_wal_write_duration_seconds",
-        "Time to write one WAL batch, without the fsync.",
-        histograms.wal_write,
-        lambda *_: {},
-    )
-    yield wal_fsync(histograms)
-
-
-def wal_fsync(histograms: Histograms) -> Metric:
-    name, text = "etcd_disk_wal_fsync_duration_seconds", "Time to write and fsync one WAL batch."
-    return _histogram(name, text, histograms.wal_fsync, lambda *_: {})
-
-
-def _histogram(
-    name: str,
-    description: str,
-    durations: Durations,
-    labels_of: Callable[[Any, bool], dict[str, str] | None],
-) -> Metric:
-    """Keys with equal labels are added up, and keys without labels (None) are left out."""
-    rows: dict[tuple[tuple[str, str], ...], list[list[float]]] = {}
-    for key, failed, series in durations.all():
-        if (labels := labels_of(key, failed)) is not None:
-            rows.setdefault(tuple(labels.items()), []).append([*series.counts, series.seconds])
-    histogram = Metric(name, description, "histogram")
-    bounds = [*map(str, durations.bounds), "+Inf"]
-    for pairs, alike in rows.items():
-        *counts, seconds = map(sum, zip(*alike, strict=True))
-        for bound, count in zip(bounds, accumulate(counts), strict=True):
-            histogram.add_sample(name + "_bucket", dict(pairs, le=bound), count)
-        histogram.add_sample(name + "_count", dict(pairs), sum(counts))
-        histogram.add_sample(name + "_sum", dict(pairs), seconds)
-    return histogram
-
-
-_RPC_LABELS = "grpc_type", "grpc_service", "grpc_method"
-
-
-def _rpc_labels(method: Method) -> list[str]:
-    return [method.rpc.kind.value, *method.rpc.grpc_path[1:].split("/")]
-
-
 def _api(counters: ApiCounters) -> Iterator[Metric]:
     yield from _counters(
         "etcd_network_client_grpc_",
@@ -335,11 +233,11 @@ def _api(counters: ApiCounters) -> Iterator[Metric]:
         health_success=("Successful /health checks.", counters.healthy),
         health_failures=("Failed /health checks.", counters.unhealthy),
     )
-    started = CounterMetricFamily("grpc_server_started_total", "Started RPCs.", labels=_RPC_LABELS)
+    started = CounterMetricFamily("grpc_server_started_total", "Started RPCs.")
     unknown = {"unary": 0, "stream": 0}  # The RPCs without a client version, as all JSON ones are.
     for method in counters.methods:
-        started.add_metric(_rpc_labels(method), method.started)
-        unknown["unary" if method.rpc.kind is Kind.UNARY else "stream"] += method.started
+        started.add_sample("grpc_server_started_total", rpc_labels(method.rpc), method.started)
+        unknown["unary" if method.is_unary else "stream"] += method.started
     requests = CounterMetricFamily(
         "etcd_server_client_requests_total",
         "RPCs, by client API version.",
@@ -363,22 +261,9 @@ def _handled(methods: Iterable[Method]) -> Iterator[str]:
     description = "Completed RPCs, by status code. Canceled means that the client went away."
     yield f"# HELP {name} {description}\n# TYPE {name} counter\n"
     for method in methods:
-        kind, service, rpc = _rpc_labels(method)
-        labels = f'grpc_method="{rpc}",grpc_service="{service}",grpc_type="{kind}"'
+        labels = ",".join(f'{label}="{value}"' for label, value in rpc_labels(method.rpc).items())
         for code, code_name in CODE_NAMES.items():
             yield f'{name}{{grpc_code="{code_name}",{labels}}} {method.handled.get(code, 0)}\n'
-
-
-def _rpc_latency(counters: ApiCounters) -> Metric:
-    """Merge the per-method histograms, which exist only with `--metrics=extensive`."""
-    merged = Metric("grpc_server_handling_seconds", "RPC latency.", "histogram")
-    for method in counters.methods:
-        if method.seconds is not None:
-            labels = dict(zip(_RPC_LABELS, _rpc_labels(method), strict=True))
-            (histogram,) = method.seconds.collect()
-            for sample in histogram.samples:
-                merged.add_sample(sample.name, labels | sample.labels, sample.value)
-    return merged
 
 
 def _process() -> Iterator[Metric]:

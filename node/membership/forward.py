@@ -15,17 +15,22 @@ from esker.raft.net.transport import CallFailed, PeerUnavailable
 class MemberForwarder:
     """Sends and serves the argument-less RPCs that members forward for their clients."""
 
-    def __init__(self, members: Members, peer_rpc: PeerRpc) -> None:
+    def __init__(self, own: int, members: Members, peer_rpc: PeerRpc) -> None:
+        self._own = own
         self._members = members
         self._peer_rpc = peer_rpc
+        self._handlers: dict[PeerMethod, Callable[[], Awaitable[Any]]] = {}
 
     async def ask(
         self, member: int, kind: PeerMethod, response_type: type[Response], seconds: float
     ) -> Response:
-        """Call `member` and return its response.
+        """Call `member`, which may be this one, and return its response.
 
-        Raises MemberNotFound, or MemberUnreachable if the call fails or takes over `seconds`.
+        Raises MemberNotFound, or MemberUnreachable if another fails or takes over `seconds`.
         """
+        if member == self._own:
+            response: Response = await self._handlers[kind]()
+            return response
         if self._members.get(member) is None:
             raise errors.MemberNotFound
         try:
@@ -40,4 +45,5 @@ class MemberForwarder:
             except errors.ApplyError as error:
                 raise CallFailed(str(error)) from error
 
+        self._handlers[kind] = handler
         self._peer_rpc.register(kind, EmptyMessage, serve)

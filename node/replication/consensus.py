@@ -164,7 +164,7 @@ class Consensus(Feature):
 
         After OutcomeUnknown the request may still be applied; after any other error, nothing has
         changed. A learner proposes only internal requests, such as publishing its URLs. It rejects
-        client requests before they get here (`node/services/table.py`).
+        client requests before they get here (`node/member/methods.py`).
         """
         verdict = self._unavailable(request) or self._admission.admit(request, caller, paced)
         if isinstance(verdict, float):

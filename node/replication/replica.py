@@ -23,7 +23,7 @@ from esker.node.apply.members import decode_change
 from esker.node.apply.requests import decode, request_id_of, type_of
 from esker.node.replication.proposals import Proposals
 from esker.node.runtime.callbacks import run_in_slices, wait_for_result
-from esker.node.runtime.histograms import Durations
+from esker.node.runtime.histograms import Histogram, by_entry, doubling
 from esker.node.storage.compactor import Compactor
 from esker.protocol import errors
 from esker.raft.core.errors import ConfChangeRejected
@@ -63,9 +63,8 @@ class Replica(StateMachine):
 
     `_resumed` is the time at which an entry that needs more slices began to execute.
 
-    `apply_seconds` has the execution times of entries, by type of request.
-    They are too short for the loop's clock, which counts milliseconds. `_spent` is the time of the
-    unfinished entry's slices so far.
+    The times in `apply_seconds` are too short for the loop's clock, which counts milliseconds.
+    `_spent` is the time of the unfinished entry's slices so far.
 
     `leader` is the known leader, or NONE. `_lost_term` is the latest term whose leader's process is
     known to have exited.
@@ -97,7 +96,12 @@ class Replica(StateMachine):
         self.applied_index = backend.applied()[0]
         self.leader_changes = 0
         self.slow_applies = 0
-        self.apply_seconds = Durations(0.0001, 20)
+        self.apply_seconds = Histogram(
+            "etcd_server_apply_duration_seconds",
+            "Time to execute a committed entry, by operation.",
+            doubling(0.0001, 20),
+            by_entry,
+        )
         self._spent = 0.0
         self.installing = self.is_applying = False
         self._resumed: float | None = None

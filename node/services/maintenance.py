@@ -1,4 +1,8 @@
-"""The Maintenance service: alarms, status, and long operations on one member's database."""
+"""The Maintenance service: alarms, status, and long operations on one member's database.
+
+The `member_` RPCs, which are not part of etcd's API, reach any member through this one. A browser
+can often reach only one, and the web console has to show and defragment the whole cluster.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +11,17 @@ import re
 import time
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import aclosing, suppress
+from functools import partial
 from typing import TypeVar
+
+import msgspec
 
 from esker.node.api.version import API_VERSION, CLUSTER_VERSION, STORAGE_VERSION
 from esker.node.apply.requests import Caller
 from esker.node.maintenance.operations import MaintenanceOperations
+from esker.node.maintenance.revision_times import RevisionTimes
+from esker.node.membership.forward import MemberForwarder
+from esker.node.net.peer_rpc import PeerMethod
 from esker.node.replication.consensus import Consensus
 from esker.node.replication.quota import Quota
 from esker.node.replication.replica import Replica
@@ -19,6 +29,7 @@ from esker.node.replication.validate import check
 from esker.node.runtime.callbacks import wait_for_result
 from esker.node.runtime.histograms import Histogram, Histograms
 from esker.node.space.reports import SpaceReports
+from esker.protocol.console_messages import TimesResponse
 from esker.protocol.errors import (
     ApplyError,
     DowngradeVersionFormat,
@@ -38,6 +49,7 @@ from esker.protocol.messages import (
     HashKVRequest,
     HashKVResponse,
     HashResponse,
+    MemberRequest,
     MoveLeaderRequest,
     QuotaAction,
     QuotaRequest,
@@ -58,13 +70,13 @@ members that do not exist.
 
 CATCH_UP_SECONDS = 1.0
 """How long a defragmentation waits for earlier entries to be applied."""
+STATUS_SECONDS, DEFRAGMENT_SECONDS = 2.0, 3600.0
+"""The timeouts of calls to another member. It serves its status from memory."""
 
 _VERSION = re.compile(r"(0|[1-9]\d{0,8})\.(0|[1-9]\d{0,8})(\.(0|[1-9]\d{0,8}))?", re.ASCII)
 
 
 class MaintenanceService:
-    """The handlers of the Maintenance RPCs."""
-
     def __init__(
         self,
         consensus: Consensus,
@@ -74,6 +86,8 @@ class MaintenanceService:
         space_reports: SpaceReports,
         *,
         quota: Quota,
+        forwarder: MemberForwarder,
+        times: RevisionTimes,
     ) -> None:
         self._consensus = consensus
         self._replica = replica
@@ -81,6 +95,10 @@ class MaintenanceService:
         self._histograms = histograms
         self._quota = quota
         self._space_reports = space_reports
+        self._forwarder = forwarder
+        self._times = times
+        forwarder.register(PeerMethod.STATUS, partial(self.status, EmptyMessage(), None))
+        forwarder.register(PeerMethod.DEFRAGMENT, partial(self.defragment, EmptyMessage(), None))
 
     async def alarm(self, request: AlarmRequest, caller: Caller) -> AlarmResponse:
         """List, raise or disarm alarms. Even listing goes through the log, so it is never stale."""
@@ -129,6 +147,16 @@ class MaintenanceService:
                     await wait_for_result(self._consensus.linearizable)
         await _timed(self._histograms.defragment, self._database.defragment())
         return EmptyMessage()
+
+    async def member_status(self, request: MemberRequest, _caller: Caller) -> StatusResponse:
+        return await self._forwarder.ask(
+            request.ID, PeerMethod.STATUS, StatusResponse, STATUS_SECONDS
+        )
+
+    async def member_defragment(self, request: MemberRequest, _caller: Caller) -> EmptyMessage:
+        return await self._forwarder.ask(
+            request.ID, PeerMethod.DEFRAGMENT, EmptyMessage, DEFRAGMENT_SECONDS
+        )
 
     async def hash(self, _request: EmptyMessage, _caller: Caller) -> HashResponse:
         value = await _timed(self._histograms.hash, self._database.hash())
@@ -190,6 +218,12 @@ class MaintenanceService:
             request.prefix, progress=request.progress, fresh=request.fresh
         )
         return SpaceResponse(self._replica.store.current_rev, percent, report)
+
+    async def times(self, _request: EmptyMessage, _caller: Caller) -> TimesResponse:
+        """Take a sample first, so that every acknowledged write has a time."""
+        await self._times.sample()
+        found = {"now": self._times.clock(), "samples": self._times.samples}
+        return TimesResponse(self._replica.store.current_rev, msgspec.json.encode(found))
 
     async def snapshot(
         self, _request: EmptyMessage, _caller: Caller

@@ -10,7 +10,7 @@
 - `session`, `sink`: see `node.runtime.sessions`.
 
 A unary handler either raises or calls `done` exactly once. It can also be a coroutine function
-`handler(request, caller)`, which `node.services.table` wraps. Handlers never encode messages: the
+`handler(request, caller)`, which `node.member.methods` wraps. Handlers never encode messages: the
 connection chooses the codec.
 """
 
@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from mypy_extensions import mypyc_attr
 
-from esker.node.runtime.histograms import Histogram
+from esker.node.runtime.histograms import Series
 from esker.protocol.rpcs import Kind, Rpc
 from esker.protocol.status import OK, ErrorStatus, status_of
 from esker.protocol.value import Value
@@ -67,7 +67,7 @@ class Method:
         self.status_of: Callable[[BaseException], ErrorStatus] = status_of
         self.started = 0
         self.handled = {OK: 0}
-        self.seconds: Histogram | None = None
+        self.seconds: Series | None = None
 
     def count(self, code: int) -> None:
         """Count a call that has ended with `code`."""

@@ -24,13 +24,12 @@ class TopService:
     """Needs neither a leader nor a quorum, because it is wanted most when the cluster is unwell."""
 
     def __init__(
-        self, observer: Observer, member_id: int, members: Members, others: MemberForwarder
+        self, observer: Observer, member_id: int, members: Members, forwarder: MemberForwarder
     ) -> None:
-        self._observer = observer
         self._member_id = member_id
         self._members = members
-        self._others = others
-        others.register(PeerMethod.TOP, observer.measure)
+        self._forwarder = forwarder
+        forwarder.register(PeerMethod.TOP, observer.measure)
 
     async def top(self, _request: EmptyMessage, _caller: Caller) -> TopResponse:
         """Measure on all members at once. One that does not respond is listed with the reason."""
@@ -45,10 +44,8 @@ class TopService:
         return TopResponse(report=msgspec.json.encode(combined(reports, states)))
 
     async def _measure(self, member: int) -> Report | str:
-        if member == self._member_id:
-            return await self._observer.measure()
         try:
             seconds = WINDOW_SECONDS + GRACE_SECONDS
-            return await self._others.ask(member, PeerMethod.TOP, Report, seconds)
+            return await self._forwarder.ask(member, PeerMethod.TOP, Report, seconds)
         except (MemberNotFound, MemberUnreachable) as error:
             return str(error) or "it has been removed"

@@ -23,7 +23,7 @@ from esker.node.config.settings import NodeConfig
 from esker.node.files.bootstrap import MemberIdentity
 from esker.node.kv.watches import Watches
 from esker.node.member.client_port import new_client_port
-from esker.node.member.parts import compose
+from esker.node.member.parts import Parts
 from esker.node.net.peer_rpc import PeerRpc
 from esker.node.replication.proposals import Proposals
 from esker.node.replication.replica import Replica
@@ -145,12 +145,11 @@ class LoneMember:
         elsewhere: Any = _Elsewhere()
         loop = asyncio.get_running_loop()
         scheduler = Scheduler(loop.call_soon, loop.time)
-        self.parts = compose(
+        self.parts = Parts(
             NodeConfig(bcrypt_cost=4, **settings),
             MemberIdentity(MEMBER, 17, "", []),
             backend=backend,
             replica=replica,
-            scheduler=scheduler,
             watches=Watches(replica, scheduler=scheduler),
             driver=self.driver,
             transport=transport,
@@ -158,7 +157,8 @@ class LoneMember:
             histograms=histograms,
             log_bytes=lambda: 0,
             first_token=1,
-        )._replace(database=elsewhere, member_changes=elsewhere, space_reports=elsewhere)
+        )
+        self.parts.database = self.parts.member_changes = self.parts.space_reports = elsewhere
         replica.role_changed(SoftState(leader=MEMBER, role=Role.LEADER), TERM)
         self.auth = self.parts.access
         self.client_port = new_client_port(self.parts, audit_file)

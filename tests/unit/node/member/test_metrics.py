@@ -55,7 +55,7 @@ Sample = tuple[str, tuple[tuple[str, str], ...]]
 
 
 def page_of(member: LoneMember) -> str:
-    return render(member.parts.metrics(), member.parts.histograms, member.counters).decode()
+    return render(member.parts, member.counters).decode()
 
 
 def samples(member: LoneMember) -> dict[Sample, float]:

@@ -29,7 +29,7 @@ def connected() -> tuple[Wire, MemberForwarder]:
     wire: Any = Wire()
     wire.calls = PeerRpc(wire)
     members: Any = {1: "a member"}
-    return wire, MemberForwarder(members, wire.calls)
+    return wire, MemberForwarder(3, members, wire.calls)
 
 
 async def test_successful_call() -> None:

@@ -1,16 +1,19 @@
-"""Binds each RPC in `protocol.rpcs` to its handler."""
+"""Creates a member's services, and binds each RPC in `protocol.rpcs` to its handler."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from inspect import iscoroutinefunction
 
 from esker.mvcc.kv import WatchMessage
+from esker.node.activity.observer import Observer
+from esker.node.member.parts import Parts
 from esker.node.replication.validate import check
 from esker.node.replication.validate_txn import check_txn
-from esker.node.runtime.histograms import call_seconds
 from esker.node.services.auth import AuthService
+from esker.node.services.claims import Claims
 from esker.node.services.cluster import ClusterService
 from esker.node.services.describe import DescribeService
 from esker.node.services.election import ElectionService
@@ -20,11 +23,9 @@ from esker.node.services.kv import Kv
 from esker.node.services.lease import KeepAliveStream, LeaseService
 from esker.node.services.lock import LockService
 from esker.node.services.maintenance import MaintenanceService
-from esker.node.services.member_maintenance import MemberMaintenance
 from esker.node.services.methods import Method
 from esker.node.services.range_stream import RangeStreamService, check_range_stream
 from esker.node.services.request_tasks import RequestTasks
-from esker.node.services.times import TimesService
 from esker.node.services.top import TopService
 from esker.node.services.watch import WatchSession
 from esker.protocol import rpcs
@@ -32,39 +33,49 @@ from esker.protocol.errors import NoSpace
 from esker.protocol.status import ErrorInfo, ErrorStatus, opaque_status
 
 
-def bind(
-    *,
-    kv: Kv,
-    range_stream: RangeStreamService,
-    open_watch: Callable[..., WatchSession],
-    lease: LeaseService,
-    open_keep_alive: Callable[..., KeepAliveStream],
-    cluster: ClusterService,
-    maintenance: MaintenanceService,
-    any_member: MemberMaintenance,
-    describe: DescribeService,
-    jobs: JobService,
-    times: TimesService,
-    top: TopService,
-    auth: AuthService,
-    lock: LockService,
-    election: ElectionService,
-    txn_ops_max: int,
+def bind_methods(
+    parts: Parts, tasks: RequestTasks, gate: Gate, *, observer: Observer, jobs: JobService
 ) -> list[Method]:
     """Return a method for every RPC. `auth.change` proposes its request unchanged."""
+    config, consensus, access, replica = parts.config, parts.consensus, parts.access, parts.replica
+    applier, watches = replica.applier, parts.watches
+
+    def revision() -> int:
+        return replica.store.current_rev  # A snapshot replaces the store.
+
+    kv = Kv(consensus, parts.reader, replica.compactor)
+    range_stream = RangeStreamService(parts.reader, tasks)
+    lease = LeaseService(
+        consensus, revision, access, applier.lessor, parts.leases, checkpoint=tasks.checkpoint
+    )
+    cluster = ClusterService(consensus, applier.members, parts.member_changes)
+    maintenance = MaintenanceService(
+        consensus,
+        replica,
+        parts.database,
+        parts.histograms,
+        parts.space_reports,
+        quota=parts.quota,
+        forwarder=parts.forwarder,
+        times=parts.revision_times,
+    )
+    top = TopService(observer, consensus.member_id, applier.members, parts.forwarder)
+    auth = AuthService(consensus, revision, access, parts.passwords, tasks.checkpoint)
+    claims = Claims(consensus, kv, watches, tasks.current_call)
+    lock, election = LockService(claims), ElectionService(access, claims, watches)
     methods = [
         Method(rpcs.RANGE, kv.range, check=check),
         Method(rpcs.RANGE_STREAM, range_stream.range_stream, check=check_range_stream),
         Method(rpcs.PUT, kv.put, check=check),
         Method(rpcs.DELETE_RANGE, kv.delete_range, check=check),
-        Method(rpcs.TXN, kv.txn, check=lambda txn: check_txn(txn, txn_ops_max)),
+        Method(rpcs.TXN, kv.txn, check=lambda txn: check_txn(txn, config.max_txn_ops)),
         Method(rpcs.COMPACT, kv.compact),
-        Method(rpcs.WATCH, open_watch, sends=WatchMessage),
+        Method(rpcs.WATCH, partial(WatchSession, access, watches), sends=WatchMessage),
         Method(rpcs.LEASE_GRANT, lease.grant),
         Method(rpcs.LEASE_REVOKE, lease.revoke),
         Method(rpcs.LEASE_TIME_TO_LIVE, lease.time_to_live),
         Method(rpcs.LEASE_LEASES, lease.leases),
-        Method(rpcs.LEASE_KEEP_ALIVE, open_keep_alive),
+        Method(rpcs.LEASE_KEEP_ALIVE, partial(KeepAliveStream, lease, tasks)),
         Method(rpcs.MEMBER_ADD, cluster.add),
         Method(rpcs.MEMBER_LIST, cluster.list),
         Method(rpcs.MEMBER_PROMOTE, cluster.promote),
@@ -80,12 +91,12 @@ def bind(
         Method(rpcs.SNAPSHOT, maintenance.snapshot),
         Method(rpcs.QUOTA, maintenance.quota),
         Method(rpcs.PREFIX_QUOTA, maintenance.prefix_quota),
-        Method(rpcs.MEMBER_STATUS, any_member.status),
-        Method(rpcs.MEMBER_DEFRAGMENT, any_member.defragment),
+        Method(rpcs.MEMBER_STATUS, maintenance.member_status),
+        Method(rpcs.MEMBER_DEFRAGMENT, maintenance.member_defragment),
         Method(rpcs.SPACE, maintenance.space),
-        Method(rpcs.DESCRIBE, describe.describe),
+        Method(rpcs.DESCRIBE, DescribeService().describe),
         Method(rpcs.JOB, jobs.run),
-        Method(rpcs.TIMES, times.times),
+        Method(rpcs.TIMES, maintenance.times),
         Method(rpcs.TOP, top.top),
         Method(rpcs.AUTH_ENABLE, auth.change),
         Method(rpcs.AUTH_DISABLE, auth.change),
@@ -115,30 +126,22 @@ def bind(
     handlers = Counter(method.rpc for method in methods)
     wrong = [rpc.name for rpc in rpcs.RPCS if handlers[rpc] != 1]
     assert not wrong, f"these RPCs need exactly one handler: {wrong}"
+    for method in methods:
+        _complete(method, parts, tasks, gate)
     return methods
 
 
-def complete(
-    method: Method,
-    gate: Gate,
-    tasks: RequestTasks,
-    *,
-    facts: Callable[[], dict[str, str]],
-    timed: bool,
-) -> None:
-    """Wrap the handler of `method` for the connections to call.
-
-    `facts()` describes what fills the database. With `timed`, unary calls record their latency.
-    """
+def _complete(method: Method, parts: Parts, tasks: RequestTasks, gate: Gate) -> None:
+    """Wrap the handler of `method` for the connections to call."""
     if iscoroutinefunction(method.handler):
         method.handler = tasks.handler(method.handler)
     if not method.rpc.on_learner:
         method.handler = gate.for_voters(method.handler)
-    if timed and method.is_unary:
-        method.seconds = call_seconds()
+    if parts.config.metrics == "extensive" and method.is_unary:
+        method.seconds = parts.histograms.handling.of(method.rpc)
     # etcd serves these through an internal client, so their errors lose their code.
-    is_opaque = method.rpc.service in ("Lock", "Election")
-    method.status_of = _explained(opaque_status if is_opaque else method.status_of, facts)
+    status_of = opaque_status if method.rpc.service in ("Lock", "Election") else method.status_of
+    method.status_of = _explained(status_of, parts.space_diagnosis.facts)
 
 
 def _explained(
