@@ -59,7 +59,6 @@ class BackendFailed(MvccError):
 
     def __init__(self, path: str, reason: object) -> None:
         super().__init__(f"backend {path}: {reason}")
-        self.path = path
 
 
 class SnapshotExpired(MvccError, errors.CopyFailed):

@@ -6,13 +6,12 @@ The index is in memory and the rows are in the backend (see backend.py).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from esker.mvcc.backend import KEY, META, Backend, ReadSnapshot
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.hash_kv import HashKV, hash_rows
-from esker.mvcc.kv import RangeOptions, RangeResult
 from esker.mvcc.pairs import StoredEvent, event_of
 from esker.mvcc.restore import IndexRestore
 from esker.mvcc.revision import (
@@ -31,29 +30,18 @@ from esker.mvcc.schema import (
     encode_int,
 )
 from esker.mvcc.state import FIRST_REV, NEVER_COMPACTED, StoreState
-from esker.mvcc.txn import DEFAULT_OPTIONS, ReadTxn, WriteTxn
+from esker.mvcc.txn import ReadTxn, WriteTxn
 
 RESTORE_ROWS: Final = 1000
 """Rows per step of restore() (about 2 ms), so that a member installing a snapshot keeps serving."""
 _ROWS_END: Final = b"\xff"
 
 
-class StoreStatus(NamedTuple):
-    """A store's revisions and sizes, for metrics.
-
-    `journal` is the number of compactable revisions, which determines the cost of compacting at the
-    current revision.
-    """
-
-    current_rev: int
-    compact_rev: int
-    finished_compact_rev: int
-    keys: int
-    journal: int
-
-
 class Store(StoreState):
     """The store. Not thread-safe. StoreState documents the fields.
+
+    `write_observers` are called after each transaction that changes something, once its revision is
+    current.
 
     `_last_stored_gap` is the last gap in the history that `restore` found. The file was verified
     whole, so that is not damage: it may have come from a tool that deletes rows.
@@ -61,31 +49,11 @@ class Store(StoreState):
 
     def __init__(self, backend: Backend, hit: Callable[[str], None] = lambda name: None) -> None:
         super().__init__(backend, hit)
-        self._observer: Callable[[WriteTxn], None] = lambda txn: None
+        self.write_observers: list[Callable[[WriteTxn], None]] = []
         self._writing: WriteTxn | None = None
         self._last_stored_gap = FIRST_REV + 1
 
     # Reading
-
-    def range(
-        self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS
-    ) -> RangeResult:
-        """Read [key, range_end) at a revision. Raises Compacted or FutureRevision.
-
-        A `range_end` of b"" selects only `key`, and b"\\0" every key from `key` on. Any other
-        `range_end` <= `key` gives an empty range. Filters apply first, then the sort, then the
-        limit. A sort target without a sort order sorts ascending, but only the first limit + 1
-        keys in key order are read and sorted.
-
-        >>> from tests.memory_backend import MemoryBackend
-        >>> store = Store(MemoryBackend())
-        >>> txn = store.write(); txn.put(b"a", b"1"); txn.put(b"b", b"2"); txn.end()
-        2
-        >>> result = store.range(b"a", b"\\0", RangeOptions(limit=1))
-        >>> [kv.key for kv in result.kvs], result.count, result.more, result.revision
-        ([b'a'], 2, True, 2)
-        """
-        return self.view().range(key, range_end, options)
 
     def view(self) -> ReadTxn:
         """Return a read transaction at the current revision. It does not see later writes."""
@@ -131,16 +99,6 @@ class Store(StoreState):
             raise self.backend.damaged(f"rows are missing from the history before revision {gap}")
         return events, rows[-1][0] + b"\x00" if rows else row
 
-    def status(self) -> StoreStatus:
-        index = self.index
-        return StoreStatus(
-            self.current_rev,
-            self.compact_rev,
-            self.finished_compact_rev,
-            len(index.live),
-            len(index.journal),
-        )
-
     # Writing
 
     def write(self) -> WriteTxn:
@@ -158,29 +116,14 @@ class Store(StoreState):
         return self._writing
 
     def _end_write(self, txn: WriteTxn) -> None:
-        """Advance the current revision and notify the observer."""
+        """Advance the current revision and notify the observers."""
         assert self._writing is txn, "the txn has already ended"
         self._writing = None
         changed = txn.revision != self.current_rev
         self.current_rev = txn.revision
         if changed:
-            self._observer(txn)
-
-    def observe(self, write_ended: Callable[[WriteTxn], None]) -> None:
-        """Set the store's observer. It is called after each transaction that changes
-        something, once that revision is current.
-        """
-        self._observer = write_ended
-
-    def also_observe(self, write_ended: Callable[[WriteTxn], None]) -> None:
-        """Add a second observer, at no cost to a store that has only one."""
-        first = self._observer
-
-        def both(txn: WriteTxn) -> None:
-            first(txn)
-            write_ended(txn)
-
-        self._observer = both
+            for write_ended in self.write_observers:
+                write_ended(txn)
 
     # Compaction
 

@@ -177,11 +177,6 @@ class TreeIndex:
         """Count the live keys in a range, without visiting them."""
         return count_between(self.live, span.start, span.end)
 
-    @property
-    def known_total(self) -> int:
-        """The number of keys, including deleted ones that are not yet compacted."""
-        return len(self.entries)
-
     def known(self, span: Span) -> int:
         """Count the keys that a historical read of a range must scan, without visiting them.
 

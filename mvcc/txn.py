@@ -84,7 +84,12 @@ class ReadTxn:
     def range(
         self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS
     ) -> RangeResult:
-        """Read a range without pausing; see Store.range."""
+        """Read [key, range_end) without pausing. Raises Compacted or FutureRevision.
+
+        `Span` explains the bounds. Filters apply first, then the sort, then the limit. A sort
+        target without a sort order sorts ascending, but only the first limit + 1 keys in key order
+        are read and sorted.
+        """
         if not range_end:
             return self._point(key, options)
         return finish(self.range_steps(key, range_end, options))
@@ -92,7 +97,7 @@ class ReadTxn:
     def range_steps(
         self, key: bytes, range_end: bytes = b"", options: RangeOptions = DEFAULT_OPTIONS
     ) -> Steps[RangeResult]:
-        """Read a range in steps. Writes between steps do not affect the result.
+        """Like `range`, in steps. Writes between steps do not affect the result.
 
         Raises Compacted or FutureRevision, including when the revision is compacted between steps.
         """
@@ -259,10 +264,6 @@ class WriteTxn(ReadTxn):
         self.revision = main
         if lease or store.leases:
             self._move_lease(entry.key, lease)
-
-    def delete_range(self, key: bytes, range_end: bytes = b"") -> int:
-        """Delete a range without pausing and return the number of keys deleted."""
-        return finish(self.delete_steps(key, range_end)).keys
 
     def delete_steps(
         self, key: bytes, range_end: bytes = b"", *, prev_kv: bool = False

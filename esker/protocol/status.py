@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from http import HTTPStatus
 from typing import NamedTuple
 
 import msgspec
@@ -43,24 +44,7 @@ HTTP_STATUS = {code: status for code, (_, status) in _CODES.items()}
 CONNECTION_LIMIT = "too many client connections"
 """How `connection_limit` starts. It is sent before any RPC, so it has no code of its own."""
 
-REASONS = {
-    200: "OK",
-    301: "Moved Permanently",
-    302: "Found",
-    304: "Not Modified",
-    400: "Bad Request",
-    401: "Unauthorized",
-    403: "Forbidden",
-    404: "Not Found",
-    405: "Method Not Allowed",
-    421: "Misdirected Request",
-    429: "Too Many Requests",
-    499: "Client Closed Request",
-    500: "Internal Server Error",
-    501: "Not Implemented",
-    503: "Service Unavailable",
-    504: "Gateway Timeout",
-}
+REASONS = {each.value: each.phrase for each in HTTPStatus} | {499: "Client Closed Request"}
 
 
 class MalformedMessage(ValueError):

@@ -45,6 +45,7 @@ DATA = "data.mdb"
 
 _CURRENT = "CURRENT"
 _TEMPORARY = ".tmp"
+_STAGED = _CURRENT + _TEMPORARY
 _NUMBER = re.compile(r"\d{8}", re.ASCII)
 _META_PAGES = 2
 _READERS_MAX = 126
@@ -245,10 +246,6 @@ class Generations:
         """Open or create the database in `directory`."""
         return Generation(directory, self._map_size, self._tables)
 
-    def temporary(self, name: str) -> str:
-        """Return a path for a temporary file. Leftovers are removed at the next start."""
-        return self._file(name + _TEMPORARY)
-
     def prepare(self, number: int) -> str:
         """Create and return an empty directory for a generation, replacing any earlier attempt."""
         directory = self._file(f"{number:08d}")
@@ -260,7 +257,7 @@ class Generations:
 
     def stage(self, number: int) -> None:
         """Write and fsync the next CURRENT under a temporary name; the old one stays in effect."""
-        path = self.temporary(_CURRENT)
+        path = self._file(_STAGED)
         with _with_filename(path), open(path, "w", encoding="ascii") as file:
             os.fchmod(file.fileno(), 0o600)
             file.write(f"{number:08d}\n")
@@ -269,14 +266,14 @@ class Generations:
 
     def switch(self) -> None:
         """Rename the staged file to CURRENT. After an error, either version may be in effect."""
-        os.rename(self.temporary(_CURRENT), self._file(_CURRENT))
+        os.rename(self._file(_STAGED), self._file(_CURRENT))
         sync_path(self.path)
 
     def unstage(self, number: int) -> None:
         """Clean up after a failed attempt to build generation `number`."""
         shutil.rmtree(self._file(f"{number:08d}"), ignore_errors=True)
-        if os.path.lexists(self.temporary(_CURRENT)):
-            os.unlink(self.temporary(_CURRENT))
+        if os.path.lexists(self._file(_STAGED)):
+            os.unlink(self._file(_STAGED))
 
     def _check_no_orphans(self) -> None:
         for name in os.listdir(self.path):

@@ -36,7 +36,7 @@ from esker.mvcc.overlay import Batch
 
 
 class CommitStats(NamedTuple):
-    """The result of one transaction, which wrote `batches` with `ops` changes in `seconds`.
+    """The result of one transaction, which wrote `batches` in `seconds`.
 
     - `applied_index`: the last entry written.
     - `durable_index`: the last entry that would survive a power loss.
@@ -48,7 +48,6 @@ class CommitStats(NamedTuple):
     size: int
     in_use: int
     batches: int = 0
-    ops: int = 0
     seconds: float = 0.0
 
 
@@ -189,7 +188,6 @@ class Writer:
             size=size.size,
             in_use=size.in_use,
             batches=len(batches),
-            ops=sum(batch.ops for batch in batches),
             seconds=time.perf_counter() - started,
         )
         self._post(partial(self._reports.committed, stats))

@@ -71,7 +71,7 @@ class WatchableStore:
         self._batch: EventBatch | None = None
         self._next_serial = self._events_total = 0
         self._catch_up_requested = False
-        store.observe(self._write_ended)
+        store.write_observers.append(self._write_ended)
 
     def attach(self, store: Store) -> None:
         """Switch to a store restored from a snapshot. Each watcher resumes at its min_rev, without
@@ -80,7 +80,7 @@ class WatchableStore:
         older = store.current_rev < self.store.current_rev
         self.store = store
         self._batch = None
-        store.observe(self._write_ended)
+        store.write_observers.append(self._write_ended)
         if older or not self.watched:
             self._place_all()
         if self.behind:

@@ -69,7 +69,7 @@ class ChangeAudit:
                 pass
 
     def _follow(self, store: Store) -> None:
-        store.also_observe(self._write_ended)
+        store.write_observers.append(self._write_ended)
 
     def _term_began(self, _term: int) -> None:
         self._write(_encode(self._new_line(self._replica.store.current_rev)) + b"\n")

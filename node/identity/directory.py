@@ -258,7 +258,7 @@ class DataDirectory:
             adopted=members.adopted,
             returning=members.returning(),
             past=self._replaced.plus(members.past),
-            keys=replica.store.status().keys,
+            keys=len(replica.store.index.live),
             users=len(applier.auth.users()),
             quota=applier.quota.bytes,
         )

@@ -154,7 +154,7 @@ def _member(parts: Parts) -> Iterator[Metric]:
 
 
 def _store(parts: Parts) -> Iterator[Metric]:
-    store, counts = parts.replica.store.status(), parts.replica.store.counts
+    store, counts = parts.replica.store, parts.replica.store.counts
     size, info = parts.backend.size(), parts.backend.info()
     yield from _gauges(
         "etcd_mvcc_db_",
@@ -175,7 +175,7 @@ def _store(parts: Parts) -> Iterator[Metric]:
     )
     yield from _gauges(
         "etcd_debugging_mvcc_",
-        keys_total=("Number of keys.", store.keys),
+        keys_total=("Number of keys.", len(store.index.live)),
         current_revision=("Current revision.", store.current_rev),
         compact_revision=("Last compacted revision, or -1.", store.compact_rev),
         total_put_size_in_bytes=("Total size of keys and values put.", counts.put_bytes),

@@ -275,7 +275,7 @@ def _added_by(ops: list[RequestOp], stored_bytes: Callable[[bytes], int]) -> int
 
 def check_reach(store: Store, request: TxnRequest) -> None:
     """Raise TooManyOps if `request` scans too many keys."""
-    reach_max = SCANS_MAX * store.index.known_total + REPEATED_KEYS_MAX
+    reach_max = SCANS_MAX * len(store.index.entries) + REPEATED_KEYS_MAX
     if _ranges_in(request) > SCANS_MAX and _reach(store, request) > reach_max:
         raise TooManyOps
 

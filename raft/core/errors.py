@@ -23,10 +23,6 @@ class Unavailable(RaftError):
     """The index is past the end of the log."""
 
 
-class SnapshotTemporarilyUnavailable(RaftError):
-    """There is no snapshot yet; retry later."""
-
-
 class Diverged(RaftError):
     """This member's log conflicts with entries that its cluster has committed. That is possible
     only if a quorum has forgotten entries or votes. The member must stop and keep its data.

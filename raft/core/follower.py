@@ -87,10 +87,6 @@ def _restore(raft: Raft, snapshot: Snapshot) -> None:
 # --- handlers
 
 
-def on_propose(raft: Raft, message: Message) -> None:
-    forward_proposal(raft, message.entries)
-
-
 def on_append(raft: Raft, message: Message) -> None:
     """Append the leader's entries, or reject them with a hint of where the logs may match.
 
@@ -164,7 +160,3 @@ def on_snapshot(raft: Raft, message: Message) -> None:
     assert message.snapshot is not None, "step() rejects a SNAPSHOT without a snapshot"
     _restore(raft, message.snapshot)
     _acknowledge(raft, message.sender, raft.log.committed)
-
-
-def on_transfer_leader(raft: Raft, message: Message) -> None:
-    forward_transfer(raft, message.context)

@@ -16,7 +16,6 @@ from esker.raft.core.errors import (
     ConfChangeRejected,
     EntriesCompacted,
     ProposalDropped,
-    SnapshotTemporarilyUnavailable,
     StepRejected,
 )
 from esker.raft.core.kinds import EntryType, MessageType, Role
@@ -196,11 +195,7 @@ def _send_snapshot(raft: Raft, peer: int, progress: Progress) -> bool:
     """
     if not progress.recent_active:
         return False
-    try:
-        snapshot = raft.log.snapshot()
-    except SnapshotTemporarilyUnavailable as error:
-        raft.note(f"no snapshot for {peer} yet: {error}")
-        return False
+    snapshot = raft.log.snapshot()
     raft.note(f"sends snapshot {snapshot.index} to {peer}, whose match index is {progress.match}")
     progress.become_snapshot(snapshot.index)
     raft.send(Message(type=MessageType.SNAPSHOT, to=peer, term=raft.term, snapshot=snapshot))
@@ -347,14 +342,6 @@ def maybe_depart(raft: Raft) -> None:
 
 
 # --- handlers
-
-
-def on_propose(raft: Raft, message: Message) -> None:
-    propose_entries(raft, message.entries)
-
-
-def on_transfer_leader(raft: Raft, message: Message) -> None:
-    transfer_leader(raft, message.context)
 
 
 def on_second_leader(raft: Raft, message: Message) -> None:

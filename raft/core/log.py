@@ -106,10 +106,7 @@ class RaftLog:
         return limit_bytes(stable + self.unstable.entries[: hi - offset], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """The latest snapshot from which this log continues.
-
-        Raises SnapshotTemporarilyUnavailable if there is none yet.
-        """
+        """The latest snapshot from which this log continues."""
         return self.unstable.snapshot or self.storage.snapshot()
 
     def is_up_to_date(self, index: int, term: int) -> bool:

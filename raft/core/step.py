@@ -47,7 +47,7 @@ def _step_leader(raft: Raft, kind: int, message: Message) -> None:
     """Handle a message of the current term. Other types are stale, and are ignored."""
     match kind:
         case MessageType.PROPOSE:
-            leader.on_propose(raft, message)
+            leader.propose_entries(raft, message.entries)
         case MessageType.APPEND_RESPONSE:
             leader.on_append_response(raft, message)
         case MessageType.HEARTBEAT_RESPONSE:
@@ -55,7 +55,7 @@ def _step_leader(raft: Raft, kind: int, message: Message) -> None:
         case MessageType.READ_INDEX:
             read_index.on_leader(raft, message)
         case MessageType.TRANSFER_LEADER:
-            leader.on_transfer_leader(raft, message)
+            leader.transfer_leader(raft, message.context)
         case MessageType.APPEND | MessageType.HEARTBEAT | MessageType.SNAPSHOT:
             leader.on_second_leader(raft, message)
 
@@ -64,7 +64,7 @@ def _step_other(raft: Raft, kind: int, message: Message) -> None:
     """The same for followers and candidates."""
     match kind:
         case MessageType.PROPOSE:
-            follower.on_propose(raft, message)
+            follower.forward_proposal(raft, message.entries)
         case MessageType.APPEND:
             follower.on_append(raft, message)
         case MessageType.HEARTBEAT:
@@ -74,7 +74,7 @@ def _step_other(raft: Raft, kind: int, message: Message) -> None:
         case MessageType.READ_INDEX_RESPONSE if raft.role is Role.FOLLOWER:
             read_index.on_response(raft, message)
         case MessageType.TRANSFER_LEADER if raft.role is Role.FOLLOWER:
-            follower.on_transfer_leader(raft, message)
+            follower.forward_transfer(raft, message.context)
         case MessageType.TIMEOUT_NOW if raft.role is Role.FOLLOWER:
             election.on_timeout_now(raft, message)
         case MessageType.PRE_VOTE_RESPONSE if raft.role is Role.PRE_CANDIDATE:

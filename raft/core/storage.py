@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from esker.raft.core.errors import EntriesCompacted, SnapshotTemporarilyUnavailable, Unavailable
+from esker.raft.core.errors import EntriesCompacted, Unavailable
 from esker.raft.core.ready import HardState
 from esker.raft.core.types import ConfState, Entry, Snapshot
 
@@ -87,14 +87,8 @@ class MemoryStorage:
         return limit_bytes(self._entries[lo - self._first : hi - self._first], max_bytes)
 
     def snapshot(self) -> Snapshot:
-        """The latest snapshot from which the stored log continues.
-
-        Raises SnapshotTemporarilyUnavailable if there is none yet.
-        """
-        if self._snapshot.index == 0 or self._snapshot.index < self._first - 1:
-            raise SnapshotTemporarilyUnavailable(
-                f"newest snapshot {self._snapshot.index}, first index is {self._first}"
-            )
+        """The latest snapshot. The caller never compacts beyond it, so the log continues it."""
+        assert self._snapshot.index >= self._first - 1, (self._snapshot.index, self._first)
         return self._snapshot
 
     def set_hard_state(self, hard_state: HardState) -> None:

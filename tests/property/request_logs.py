@@ -108,7 +108,7 @@ def state_of(machine: Machine) -> tuple[object, ...]:
     return (
         machine.store.current_rev,
         machine.store.compact_rev,
-        machine.store.range(b"\0", b"\0").kvs,
+        machine.store.view().range(b"\0", b"\0").kvs,
         machine.hash_kv(),
         machine.leases(),
         machine.alarms.get(),

@@ -344,7 +344,7 @@ class Model:
 
 
 def on_lease(lease: int, machine: Machine) -> Iterator[tuple[int, bytes]]:
-    for kv in machine.store.range(b"\0", b"\0").kvs:
+    for kv in machine.store.view().range(b"\0", b"\0").kvs:
         if lease and kv.lease == lease:
             yield WRITE, kv.key
 

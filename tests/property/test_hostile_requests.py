@@ -157,7 +157,7 @@ class Stage:
         """The state that a rejected request must not change."""
         parts = self.member.parts
         store = parts.replica.store
-        rows = [(kv.key, kv.value, kv.mod_revision) for kv in store.range(b"\0", b"\0").kvs]
+        rows = [(kv.key, kv.value, kv.mod_revision) for kv in store.view().range(b"\0", b"\0").kvs]
         leases = [
             (lease.ID, lease.TTL, sorted(lease.keys))
             for lease in parts.replica.applier.lessor.all()

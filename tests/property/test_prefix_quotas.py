@@ -77,7 +77,7 @@ tiny_counts = patch.multiple(prefix_quotas, COUNT_KEYS=2, COUNT_BYTES=12)
 
 
 def check_usage(machine: Machine, model: Model) -> None:
-    assert machine.store.range(b"\0", b"\0").kvs == model.live()
+    assert machine.store.view().range(b"\0", b"\0").kvs == model.live()
     assert {
         each.prefix: (each.max_bytes, each.max_keys, each.cursor, each.used_bytes, each.used_keys)
         for each in machine.applier.prefix_quotas.all()

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from esker.mvcc.errors import Compacted
-from esker.mvcc.steps import PAIR_BYTES
+from esker.mvcc.steps import PAIR_BYTES, finish
 from esker.mvcc.store import Store
 from esker.node.codec.protobuf_codec import ProtobufCodec
 from esker.node.runtime.callbacks import wait_for_result
@@ -47,7 +47,10 @@ def change(store: Store, kind: str, *arguments: Any) -> None:
                 pass
         return
     writing = store.write()
-    (writing.put if kind == "put" else writing.delete_range)(*arguments)
+    if kind == "put":
+        writing.put(*arguments)
+    else:
+        finish(writing.delete_steps(*arguments))
     writing.end()
 
 

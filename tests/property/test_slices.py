@@ -46,7 +46,7 @@ def slice_bytes(size: int) -> Iterator[None]:
 
 
 def query_results(machine: Machine) -> list[object]:
-    return [machine.store.range(*query) for query in QUERIES]
+    return [machine.store.view().range(*query) for query in QUERIES]
 
 
 class Watched(Machine):

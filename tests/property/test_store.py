@@ -222,7 +222,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert store.compact_rev == model.compacted
         now = model.select(b"\x00", b"\x00", model.revision)
         assert store.leases == {kv.key: kv.lease for kv in now if kv.lease}
-        assert store.range(b"\x00", b"\x00").kvs == now
+        assert store.view().range(b"\x00", b"\x00").kvs == now
         for revision in range(max(model.compacted, model.revision - 1, 1), model.revision + 1):
             view = ReadTxn(store, revision)
             for key in store.index.entries:

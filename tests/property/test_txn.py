@@ -61,7 +61,9 @@ def test_requests_agree_with_the_model(requests: list[Request], decoded: bool) -
         finish(machine)
         machine.check()
         assert machine.store.current_rev == model.revision
-    assert machine.store.range(b"\0", b"\0").kvs == model.select(b"\0", b"\0", model.revision)
+    assert machine.store.view().range(b"\0", b"\0").kvs == model.select(
+        b"\0", b"\0", model.revision
+    )
 
 
 @pytest.mark.parametrize("target", CompareTarget)

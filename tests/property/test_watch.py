@@ -14,6 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from esker.mvcc.compaction import Compaction
 from esker.mvcc.kv import WatchMessage, WatchOptions
+from esker.mvcc.steps import finish
 from esker.mvcc.store import Store
 from esker.mvcc.watch.watch_stream import WatchStream
 from esker.mvcc.watch.watchable_store import WatchableStore
@@ -271,7 +272,7 @@ class WatchMachine(RuleBasedStateMachine):
             if kind == "put":
                 txn.put(what, value)
             else:
-                txn.delete_range(what[0] or b"\x00", what[1])
+                finish(txn.delete_steps(what[0] or b"\x00", what[1]))
         txn.end()
 
     def advance(self) -> None:

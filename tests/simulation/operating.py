@@ -170,7 +170,7 @@ class Operator:
         return all(
             sorted(member.members.conf_state.voters) == ids
             and identity_of(member) == (self.identity or identity_of(team[0]))
-            and all(member.parts.replica.store.range(key).kvs for key in self.keys)
+            and all(member.parts.replica.store.view().range(key).kvs for key in self.keys)
             for member in team
         )
 

@@ -198,11 +198,7 @@ class SimBackend(MemoryBackend):
             self._file.sync()
             self.durable_index = batch.index
         size = self.size()
-        self._on_commit(
-            CommitStats(
-                batch.index, self.durable_index, size.size, size.in_use, 1, batch.ops, 0.001
-            )
-        )
+        self._on_commit(CommitStats(batch.index, self.durable_index, *size, 1, 0.001))
         for done in batch.done:
             done()
         self._resume_apply()

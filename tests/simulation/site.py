@@ -240,7 +240,7 @@ class Site:
 
 
 def value_in(member: SimMember) -> str:
-    kvs = member.parts.replica.store.range(b"k").kvs
+    kvs = member.parts.replica.store.view().range(b"k").kvs
     return kvs[0].value.decode() if kvs else ""
 
 

@@ -325,7 +325,7 @@ async def test_the_log_is_applied_before_the_bump(site: Site) -> None:
     await site.wipe(others)
     await recover(leader, others)
     await site.whole(leader.name, "second")
-    assert store_of(leader).range(b"k").kvs[0].mod_revision == revision + 1
+    assert store_of(leader).view().range(b"k").kvs[0].mod_revision == revision + 1
 
 
 @scenario

@@ -105,7 +105,7 @@ async def nothing_is_lost_once_a_returns(cluster: SimCluster, a: SimMember) -> N
 async def all_have_the_writes(cluster: SimCluster) -> None:
     members = cluster.members.values()
     await until(lambda: all(each.listening for each in members))
-    await until(lambda: all(each.parts.replica.store.range(b"k").kvs for each in members))
+    await until(lambda: all(each.parts.replica.store.view().range(b"k").kvs for each in members))
 
 
 @pytest.mark.parametrize("setup", [founder, added_voter])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from esker.mvcc.backend import Backend
 from esker.mvcc.revision import first_row_key
+from esker.mvcc.steps import finish
 from esker.mvcc.store import Store
 from esker.protocol.kv import Event
 
@@ -24,7 +25,7 @@ def put(store: Store, *keys: bytes, value: bytes = b"v", lease: int = 0) -> int:
 
 def delete(store: Store, key: bytes, range_end: bytes = b"") -> int:
     txn = store.write()
-    txn.delete_range(key, range_end)
+    finish(txn.delete_steps(key, range_end))
     return txn.end()
 
 

@@ -9,6 +9,7 @@ from esker.mvcc.errors import Compacted, CorruptionError, FutureRevision
 from esker.mvcc.record import encode_put, encode_tombstone
 from esker.mvcc.revision import decode_row_key, is_tombstone, row_key, tombstone_key
 from esker.mvcc.schema import FINISHED_COMPACTED_REV
+from esker.mvcc.steps import finish
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
 from tests.unit.mvcc.stores import compact, delete, put, restored
@@ -23,7 +24,7 @@ def filled() -> Store:
     txn.end()
     txn = store.write()
     txn.put(b"a", b"2", 8)
-    txn.delete_range(b"b")
+    finish(txn.delete_steps(b"b"))
     txn.end()
     return store
 
@@ -131,7 +132,7 @@ def test_a_key_written_and_deleted_in_one_txn():
     put(store, b"k")
     txn = store.write()
     txn.put(b"k", b"")
-    txn.delete_range(b"k")
+    finish(txn.delete_steps(b"k"))
     txn.end()
     put(store, b"other")
     compact(store, 4)

@@ -67,11 +67,13 @@ def test_sorting(store, target, ascending):
     sorted_store(store)
     for order in (SortOrder.NONE, SortOrder.ASCEND):
         options = RangeOptions(sort_order=order, sort_target=target)
-        assert keys(store.range(*ALL, options)) == ascending
-    down = store.range(*ALL, RangeOptions(sort_order=SortOrder.DESCEND, sort_target=target))
+        assert keys(store.view().range(*ALL, options)) == ascending
+    down = store.view().range(*ALL, RangeOptions(sort_order=SortOrder.DESCEND, sort_target=target))
     if target != SortTarget.VERSION:
         assert keys(down) == ascending[::-1]
-    one = store.range(*ALL, RangeOptions(limit=1, sort_order=SortOrder.DESCEND, sort_target=target))
+    one = store.view().range(
+        *ALL, RangeOptions(limit=1, sort_order=SortOrder.DESCEND, sort_target=target)
+    )
     assert (one.kvs, one.more, one.count) == (down.kvs[:1], True, 3)
 
 
@@ -89,7 +91,7 @@ def test_a_range_reads_only_the_rows_that_it_needs(store, options, reads):
     names = fill(store, 9)
     put(store, names[3], value=b"changed")
     store.backend.reads = 0
-    assert store.range(*ALL, options).count == 9
+    assert store.view().range(*ALL, options).count == 9
     assert store.backend.reads == reads
 
 
@@ -99,11 +101,11 @@ def test_keys_only(store, revision):
     put(store, b"b", value=b"1")
     put(store, b"c", value=b"0")
     options = RangeOptions(keys_only=True, revision=revision)
-    a, b, *_ = store.range(*ALL, options).kvs
+    a, b, *_ = store.view().range(*ALL, options).kvs
     assert a == KeyValue(b"a", b"", 2, 2, 1, 7)
     assert b == KeyValue(b"b", b"", 3, 3, 1, 0)
     options.sort_target = SortTarget.VALUE
-    by_value = store.range(*ALL, options)
+    by_value = store.view().range(*ALL, options)
     assert by_value.kvs[-1] == a
     assert [kv.value for kv in by_value.kvs] == [b""] * len(by_value.kvs)
 
@@ -141,22 +143,22 @@ def test_a_multi_step_write_is_invisible_until_it_ends(store, deleted, short_sli
         RangeOptions(limit=2, sort_order=SortOrder.DESCEND),
         RangeOptions(sort_target=SortTarget.VALUE, sort_order=SortOrder.DESCEND),
     ]
-    before = [store.range(*ALL, options) for options in queries]
+    before = [store.view().range(*ALL, options) for options in queries]
     begun = store.view().range_steps(*ALL)
     next(begun)
     writing = store.write()
     steps = writing.delete_steps(b"000", b"%03d" % deleted, prev_kv=True)
     for _ in steps:
-        assert [store.range(*ALL, options) for options in queries] == before
-        assert store.range(b"000") == RangeResult([before[0].kvs[0]], 1, False, 6)
+        assert [store.view().range(*ALL, options) for options in queries] == before
+        assert store.view().range(b"000") == RangeResult([before[0].kvs[0]], 1, False, 6)
         next(begun, None)
     assert writing.end() == (7 if deleted else 6)
-    assert store.range(*ALL).kvs == before[0].kvs[deleted:]
+    assert store.view().range(*ALL).kvs == before[0].kvs[deleted:]
 
 
 def test_a_delete_returns_the_previous_pairs(store, short_slices):
     names = fill(store, 5)
-    before = store.range(*ALL).kvs
+    before = store.view().range(*ALL).kvs
     txn = store.write()
     steps, deleted = walk(txn.delete_steps(names[0], names[4], prev_kv=True))
     assert deleted == Deleted(4, before[:4])
@@ -183,7 +185,7 @@ def test_large_values_make_short_steps(store, options):
     for number in range(40 if options.keys_only else 0):  # Or the index alone would suffice.
         put(store, b"%02d" % number, value=b"")
     put(store, b"x")
-    whole = store.range(*ALL, options)
+    whole = store.view().range(*ALL, options)
     store.backend.reads, reads, reported = 0, [], 0
     steps = store.view().range_steps(*ALL, options)
     with pytest.raises(StopIteration) as end:
@@ -213,7 +215,7 @@ def test_an_indexed_row_missing_from_the_backend_is_corruption(store):
     store.backend.delete("key", row_key(2, 0))
     for end in (b"", b"\0"):
         with pytest.raises(CorruptionError):
-            store.range(b"k", end)
+            store.view().range(b"k", end)
 
 
 # Writing
@@ -230,7 +232,7 @@ def test_sorting_in_steps_matches_a_plain_sort(
     for number in range(60):
         put(store, b"%02d" % (number * 7 % 40), value=b"%d" % (number % 3))
     options = RangeOptions(limit=limit, sort_order=order, sort_target=target, max_mod_revision=61)
-    whole = store.range(b"\0", b"\0", options)
+    whole = store.view().range(b"\0", b"\0", options)
     monkeypatch.setattr("esker.mvcc.steps.SLICE_BYTES", 3 * PAIR_BYTES)
     steps, result = walk(store.view().range_steps(b"\0", b"\0", options))
     assert result == whole
@@ -239,7 +241,7 @@ def test_sorting_in_steps_matches_a_plain_sort(
 
 def test_later_pages_are_counted_without_a_scan(store, short_slices):
     names = fill(store, 40)
-    page = store.range(*ALL, RangeOptions(limit=2))
+    page = store.view().range(*ALL, RangeOptions(limit=2))
     options = RangeOptions(revision=page.revision, limit=2)
     delete(store, names[5])
     put(store, b"new")
@@ -258,4 +260,4 @@ def test_a_page_of_an_open_write_leaves_no_stale_count(store):
     writing.put(b"y", b"")
     options = RangeOptions(revision=writing.end(), limit=1)
     put(store, b"z")
-    assert store.range(names[0] + b"\0", b"\0", options).count == 6
+    assert store.view().range(names[0] + b"\0", b"\0", options).count == 6

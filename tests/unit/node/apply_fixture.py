@@ -87,7 +87,7 @@ class Machine:
         return None if kv is None else kv.value
 
     def keys(self) -> list[bytes]:
-        return [kv.key for kv in self.store.range(b"\0", b"\0").kvs]
+        return [kv.key for kv in self.store.view().range(b"\0", b"\0").kvs]
 
     def leases(self) -> list[object]:
         """A copy of all leases with their keys, to compare later."""

@@ -49,7 +49,7 @@ def test_a_compare_of_many_keys_has_few_in_memory(
         return [work.done for work in read_txn_steps(machine.store, m.TxnRequest([everything]))]
 
     assert holds(machine, everything)
-    rows = [bytes_of(machine.store.range(key, b"\0").kvs) for key in (b"0000", b"0100")]
+    rows = [bytes_of(machine.store.view().range(key, b"\0").kvs) for key in (b"0000", b"0100")]
     assert sum(sizes()) == rows[0] and max(sizes()) <= rows[1]
     machine.put(b"0199", b"x")
     assert not holds(machine, everything)

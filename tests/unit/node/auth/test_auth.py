@@ -183,7 +183,7 @@ async def test_web_page_cannot_use_the_browsers_certificate(
     )
     assert (await member.ask("/kv/put", {"key": "aw=="}, **origin))[0] == status
     assert (await member.ask("/auth/user/list", {}, **origin))[0] == status
-    assert len(member.parts.replica.store.range(b"k").kvs) == (status == 200)
+    assert len(member.parts.replica.store.view().range(b"k").kvs) == (status == 200)
     listener.close()
     await member.stop()
 

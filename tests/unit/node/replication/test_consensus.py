@@ -131,7 +131,7 @@ async def test_a_long_entry_takes_several_loop_iterations_and_is_one_revision() 
     turns = 0
     while len(results) < 3:
         await asyncio.sleep(0)
-        count = parts.replica.store.range(b"0", b"1").count
+        count = parts.replica.store.view().range(b"0", b"1").count
         if len(results) == 1:
             turns += 1
             assert count == KEYS and parts.replica.applied_index == index + 1
@@ -162,7 +162,7 @@ async def test_many_entries_take_several_loop_iterations(monkeypatch: pytest.Mon
         for index, request in enumerate(requests, 1)
     ]
     assert replica.apply(entries) == 1
-    assert replica.applied_index == 1 and replica.store.range(b"0", b"9").count == 1
+    assert replica.applied_index == 1 and replica.store.view().range(b"0", b"9").count == 1
     assert replica.backend.applied() == (0, 0)
     assert replica.apply(entries[1:2]) == 1
     assert replica.backend.applied() == (2, 2)

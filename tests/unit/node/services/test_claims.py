@@ -76,7 +76,7 @@ async def test_a_leader_that_names_no_lease_keeps_its_own(member: LoneMember) ->
     await member.change(m.LeaseGrantRequest(60, 7))
     leader = await clients.campaign(b"1")
     await clients.proclaim(m.LeaderKey(b"m", leader.key, leader.rev), b"2")
-    (kv,) = member.parts.replica.store.range(leader.key).kvs
+    (kv,) = member.parts.replica.store.view().range(leader.key).kvs
     assert (kv.value, kv.lease) == (b"2", 7)
 
 
@@ -110,7 +110,7 @@ async def test_a_client_that_leaves_at_any_moment_holds_no_lock(lease: int) -> N
         locking.cancel()
         await turns(ITERATIONS)
         assert member.driver.failed == []
-        held = member.parts.replica.store.range(b"m/", b"m0").kvs
+        held = member.parts.replica.store.view().range(b"m/", b"m0").kvs
         assert len(held) == (not locking.cancelled()), after
 
 
@@ -130,7 +130,7 @@ async def test_a_waiter_leaves_nothing_when_it_leaves_or_the_member_stops(
             await asyncio.wait_for(waiting, 5)
         await turns(ITERATIONS)
         assert member.driver.failed == []
-        assert [kv.key for kv in replica.store.range(b"m/", b"m0").kvs] == [first.key], after
+        assert [kv.key for kv in replica.store.view().range(b"m/", b"m0").kvs] == [first.key], after
         assert [each.ID for each in replica.applier.lessor.all()] == [7, 8], after
 
 
@@ -186,7 +186,7 @@ async def test_a_user_without_permission_gets_no_lock_and_leaves_no_key(
     with pytest.raises((AuthOldRevision, PermissionDenied)):
         await asyncio.wait_for(waiting, 1)
     await turns(ITERATIONS)
-    assert member.parts.replica.store.range(b"m/", b"m0").kvs == []
+    assert member.parts.replica.store.view().range(b"m/", b"m0").kvs == []
     await member.stop()
 
 
@@ -217,4 +217,4 @@ async def test_a_second_campaign_with_the_same_lease_changes_the_value() -> None
     await member.change(m.LeaseGrantRequest(60, 7))
     leader = await clients.campaign(b"1")
     assert await clients.campaign(b"2") == leader
-    assert member.parts.replica.store.range(leader.key).kvs[0].value == b"2"
+    assert member.parts.replica.store.view().range(leader.key).kvs[0].value == b"2"

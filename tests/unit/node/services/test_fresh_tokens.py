@@ -92,7 +92,7 @@ async def test_a_client_that_disconnects_meanwhile_is_not_served(member: Lagging
     member.driver.resume()
     assert (await member.ask("/kv/range", RANGE, token))[0] == 200
     assert member.client_port.api.routes["/v3/kv/put"].method.started == started + 1
-    assert member.parts.replica.store.range(b"k").kvs[0].value == b"v"
+    assert member.parts.replica.store.view().range(b"k").kvs[0].value == b"v"
 
 
 async def test_without_a_leader_a_fresh_token_is_eventually_rejected(member: Lagging) -> None:
