@@ -24,6 +24,7 @@ from esker.protocol.messages import DeleteRangeRequest, PutRequest, RequestOp, T
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model, in_range
+from tests.mvcc_invariants import check_watches
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"ab", b"b", b"c", b"\xff"])
 RANGES = st.one_of(
@@ -376,7 +377,7 @@ class WatchMachine(RuleBasedStateMachine):
         who %= len(self.clients)
         stream = self.clients[who].stream
         while not stream.close():
-            self.watches.check_invariants()
+            check_watches(self.watches)
         assert stream.close()
         assert stream.take() == []
         self.clients[who] = Client(self)
@@ -407,7 +408,7 @@ class WatchMachine(RuleBasedStateMachine):
 
     @invariant()
     def agrees(self) -> None:
-        self.watches.check_invariants()
+        check_watches(self.watches)
         assert self.due or not self.watches.behind, "catch_up is due, and on_behind was not called"
         status = self.watches.status()
         assert status.streams == len(self.clients)
@@ -438,7 +439,7 @@ class WatchMachine(RuleBasedStateMachine):
                 client.nothing_missing(reader, current)
             while not client.stream.close():
                 pass
-        self.watches.check_invariants()
+        check_watches(self.watches)
         status = self.watches.status()
         assert status[:3] == (0, 0, 0) and status.pending_events == 0
 

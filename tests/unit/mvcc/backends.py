@@ -22,6 +22,7 @@ from esker.mvcc.backend import KEY, META, Backend
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.apply import schema
 from tests.memory_backend import MemoryBackend
+from tests.mvcc_invariants import check_backend
 
 END = b"\xff" * 24
 LEASE = "lease"
@@ -145,7 +146,7 @@ class LmdbRig:
     def run_until(self, happened: Callable[[], object]) -> None:
         while not happened():
             self.posts.get(timeout=WAIT_SECONDS)()
-            self.backend.check_invariants()
+            check_backend(self.backend)
 
     def turn(self) -> None:
         self.backend.force_commit()
@@ -155,7 +156,7 @@ class LmdbRig:
     def run_posted(self) -> None:
         while not self.posts.empty():
             self.posts.get()()
-            self.backend.check_invariants()
+            check_backend(self.backend)
 
     def settle(self) -> None:
         self.run_posted()

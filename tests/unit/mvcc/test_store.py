@@ -12,6 +12,7 @@ from esker.mvcc.schema import FINISHED_COMPACTED_REV
 from esker.mvcc.steps import finish
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
+from tests.mvcc_invariants import check_store
 from tests.unit.mvcc.stores import compact, delete, put, restored
 
 
@@ -138,7 +139,7 @@ def test_a_key_written_and_deleted_in_one_txn():
     compact(store, 4)
     assert row_names(store.backend) == ["4"]
     put(store, b"k")
-    store.check_invariants()
+    check_store(store)
 
 
 def test_the_revision_never_drops_below_the_compact_revision():
@@ -151,6 +152,6 @@ def test_the_revision_never_drops_below_the_compact_revision():
     store.compact(4)
     backend.delete_many(KEY, [key for key, _ in backend.range(KEY, b"\0", b"\xff", 0)])
     again = restored(backend)
-    again.check_invariants()
+    check_store(again)
     assert (again.current_rev, again.compact_rev, again.finished_compact_rev) == (4, 4, -1)
     assert put(again, b"k") == 5

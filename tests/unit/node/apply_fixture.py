@@ -17,6 +17,7 @@ from esker.protocol.messages import (
     TxnRequest,
 )
 from tests.memory_backend import MemoryBackend
+from tests.mvcc_invariants import check_store
 from tests.unit.mvcc.stores import restored
 
 
@@ -105,7 +106,7 @@ class Machine:
         raise AssertionError("a hash without a result")
 
     def check(self) -> None:
-        self.store.check_invariants()
+        check_store(self.store)
         self.lessor.check_invariants(self.store.leases)
         self.alarms.check_invariants()
         self.members.check_invariants()

@@ -23,6 +23,7 @@ from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import CallFailed, MessageReceiver
+from tests.raft_invariants import check_transport
 from tests.waiting import eventually
 
 CLUSTER = 0xC
@@ -211,7 +212,7 @@ class Member:
         return f"{self.scheme}://{host}:{port}"
 
     def check(self) -> None:
-        self.transport.check_invariants()
+        check_transport(self.transport)
 
     def dial(self, member: int, *urls: str) -> None:
         """Connect to `member` at these URLs from now on."""

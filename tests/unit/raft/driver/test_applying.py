@@ -13,6 +13,7 @@ from esker.raft.core.errors import StepRejected
 from esker.raft.core.kinds import EntryType
 from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.applying import Applying
+from tests.raft_invariants import check_applying
 from tests.unit.raft.driver_fixture import Machine
 
 BEFORE, AFTER = ConfState((1, 2)), ConfState((1, 2, 3))
@@ -56,13 +57,13 @@ class Bench:
     def commit(self, *entries: Entry) -> None:
         self.applying.commit_to(entries[-1].index)
         self.applying.add(list(entries))
-        self.applying.check_invariants()
+        check_applying(self.applying)
 
     def run(self) -> list[list[int]]:
         """The batches that the machine got."""
         self.machine.batches = []
         assert self.applying.run() is None
-        self.applying.check_invariants()
+        check_applying(self.applying)
         return self.machine.batches
 
 
@@ -134,7 +135,7 @@ def test_a_snapshot_replaces_waiting_entries_but_not_one_that_has_begun(begun: b
     snapshot = Snapshot(7, 2, AFTER)
     bench.applying.commit_to(7)
     bench.applying.replace(snapshot)
-    bench.applying.check_invariants()
+    check_applying(bench.applying)
     assert bench.applying.run() is snapshot
     assert bench.machine.lines == ([b"long 2"] if begun else [])
     bench.commit(line(8))
