@@ -17,6 +17,7 @@ does not scan the entries, so it stays fast with millions of keys.
 from __future__ import annotations
 
 import struct
+from itertools import pairwise
 from typing import Final
 
 from mypy_extensions import mypyc_attr
@@ -160,3 +161,11 @@ class KeyIndex:
             if not self.past:
                 self.past = None
         return rows
+
+    def check_invariants(self) -> None:
+        assert (self.created == 0) == (self.version == 0), (self.key, self.created, self.version)
+        assert self.created <= self.main, (self.key, self.created, self.main)
+        flat = [self._past_at(i) for i in range(self._past_len())]
+        flat.append((self.main, bool(self.created), self.sub))
+        for older, newer in pairwise(flat):
+            assert older[::2] < newer[::2] and (older[1] or newer[1]), (self.key, flat)

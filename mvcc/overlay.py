@@ -235,6 +235,17 @@ class Overlay(Backend):
         """Return each batch's changes to the table, oldest first."""
         return [rows for batch in self._batches if (rows := batch.tables.get(table))]
 
+    def check_invariants(self) -> None:
+        assert self._batches[-1] is self._open, "the open batch is not the last one"
+        indexes = [batch.index for batch in self._batches[:-1]] + [self._applied[0]]
+        assert indexes == sorted(indexes), f"batches out of order: {indexes}"
+        revisions = [key for batch in self._batches for key in batch.revisions]
+        assert revisions == sorted(set(revisions)), "revisions out of order"
+        for batch in self._batches:
+            changed = sum(map(len, batch.tables.values()))
+            assert changed <= batch.ops, f"{changed} rows after {batch.ops} changes"
+            assert set(batch.revisions) <= batch.tables.get(KEY, {}).keys(), "a revision is missing"
+
 
 def _is_deleted(key: bytes, changes: list[dict[bytes, bytes | None]]) -> bool:
     """Return whether any batch deletes this KEY row. Batch order is irrelevant, because a deleted

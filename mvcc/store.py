@@ -209,6 +209,12 @@ class Store(StoreState):
         assert self._writing is None, "a write txn is open"
         return self.index.dismantle(RESTORE_ROWS)
 
+    def check_invariants(self) -> None:
+        assert self.finished_compact_rev <= self.compact_rev <= self.current_rev
+        assert self._writing is not None or self.index.modified <= self.current_rev
+        assert all(lease and self.index.get(key) for key, lease in self.leases.items())
+        self.index.check_invariants()
+
 
 def _revision_before(row: bytes) -> Revision:
     """The row that precedes a cursor or a `first_row_key`."""

@@ -249,3 +249,12 @@ class TreeIndex:
             for _ in range(min(slice_keys, len(self.entries))):
                 self.entries.popitem()
             yield
+
+    def check_invariants(self) -> None:
+        ordered = sorted(self.entries.values(), key=BY_KEY)
+        assert list(self.live) == [entry for entry in ordered if entry.created]
+        assert list(self.gone) == [entry for entry in ordered if not entry.created]
+        for key, entry in self.entries.items():
+            assert entry.key == key, (entry.key, key)
+            assert entry.main <= self.modified, (key, entry.main, self.modified)
+            entry.check_invariants()

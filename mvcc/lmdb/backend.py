@@ -254,6 +254,14 @@ class LmdbBackend(Overlay):
             path=self._stored_rows.generation.path,
         )
 
+    def check_invariants(self) -> None:
+        super().check_invariants()
+        indexes = [self.durable_index, self._commit.applied_index, self._closed_applied[0]]
+        assert indexes == sorted(indexes), f"durable, committed and closed index: {indexes}"
+        held = self._in_entry or self._rebuilds or self._failure or self._ended
+        assert held or not self._open.sync, "a forced commit was lost"
+        assert self._resume is None or self._rebuilds or self._is_overfull(), "apply is stuck"
+
     # Reads of the last commit, for other threads
 
     def snapshot(self) -> View:

@@ -14,6 +14,7 @@ test failures are reproducible.
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Generic, TypeVar
 
 Item = TypeVar("Item")
@@ -85,6 +86,15 @@ class RangeTree(Generic[Item]):
         _find(self._root, key, found)
         return found
 
+    def check_invariants(self) -> int:
+        """Check the node invariants and the range order, and return the number of ranges."""
+        nodes: list[_Node[Item]] = []
+        _check(self._root, nodes)
+        orders = [node.order for node in nodes]
+        assert orders == sorted(orders), "ranges out of order"
+        assert all(a != b for a, b in pairwise(orders)), "duplicate range"
+        return len(nodes)
+
 
 def _order(start: bytes, end: bytes | None) -> tuple[bytes, bool, bytes]:
     return start, end is None, end or b""
@@ -147,3 +157,17 @@ def _find(node: _Node[Item] | None, key: bytes, found: list[Item]) -> None:
         if node.end is None or key < node.end:
             found.append(node.item)
         node = node.right
+
+
+def _check(node: _Node[Item] | None, nodes: list[_Node[Item]]) -> None:
+    if node is None:
+        return
+    reach = node.reach
+    assert node.update_reach().reach == reach, (
+        f"reach of [{node.start!r}, {node.end!r}) is {reach!r}"
+    )
+    for child in (node.left, node.right):
+        assert child is None or child.weight <= node.weight, "a child outweighs its parent"
+    _check(node.left, nodes)
+    nodes.append(node)
+    _check(node.right, nodes)

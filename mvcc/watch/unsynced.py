@@ -14,7 +14,7 @@ from itertools import islice
 
 from sortedcontainers import SortedDict
 
-from esker.mvcc.watch.watcher import Limits, Watcher
+from esker.mvcc.watch.watcher import Limits, State, Watcher
 from esker.mvcc.watch.watcher_group import WatcherGroup
 
 
@@ -63,3 +63,8 @@ class UnsyncedWatchers:
         for key in islice(keys, self._limits.batch_watchers):
             group.add(self._watchers[key])
         return group, start
+
+    def check_invariants(self) -> None:
+        for (min_rev, serial), watcher in self._watchers.items():
+            assert watcher.state is State.UNSYNCED, watcher.state
+            assert (min_rev, serial) == (watcher.min_rev, watcher.serial)

@@ -355,3 +355,13 @@ class WatchableStore:
             else:
                 last = WatchMessage(watcher.watch_id, 0, canceled=True, compact_revision=compacted)
                 self.end(watcher, last)
+
+    def check_invariants(self) -> None:
+        self._synced.check_invariants()
+        assert self._synced_rev <= self.store.current_rev
+        assert self.watched or self.up_to_date
+        assert all(watcher.state is State.SYNCED for watcher in self._synced)
+        self._unsynced.check_invariants()
+        for queue in self._queues:
+            queue.check_invariants()
+        assert self.status().watchers == sum(len(queue.watchers) for queue in self._queues)

@@ -336,3 +336,16 @@ class ResponseQueue:
         self._bytes = sum([notice.size for notice in notices])
         self.full = self.full and len(responses) > 0
         self._report_size()
+
+    def check_invariants(self) -> None:
+        states = [watcher.state for watcher in self.watchers.values()]
+        assert State.ENDED not in states, "an ended watcher is kept"
+        assert all(each.state is State.SYNCED for each in self.ahead.values())
+        assert self.lagging == len(states) - states.count(State.SYNCED), (self.lagging, states)
+        victims = [w.serial for w in self.watchers.values() if w.state is State.VICTIM]
+        assert sorted(self.victims) == sorted(victims), (self.victims, victims)
+        notices = [response.notice for response in self._responses if response.notice is not None]
+        assert self._bytes == sum(notice.size for notice in notices)
+        assert self.full or self._bytes < self._limits.queue_bytes
+        assert self._responses or self._metered or not self.full, "an empty queue is full"
+        assert not self._sent or self._sent < len(notices[0].events)

@@ -119,6 +119,20 @@ class WatcherGroup:
         else:
             self._ranges.remove(key, Span(key, range_end).end)
 
+    def check_invariants(self) -> None:
+        prefixes = sum(len(found) for found in self._prefixes.values())
+        ranges = self._ranges.check_invariants()
+        assert len(self._keys) + prefixes + ranges == len(self._watched)
+        assert all(self._prefixes.values()), "a length without a prefix"
+        seen = {}
+        for (key, range_end), watched in self._watched.items():
+            assert watched.watchers, f"no watcher has the range [{key!r}, {range_end!r})"
+            assert watched in self.find(key), f"[{key!r}, {range_end!r}) is not found"
+            for serial, watcher in watched.watchers.items():
+                assert (watcher.key, watcher.range_end) == (key, range_end)
+                seen[serial] = watcher
+        assert seen == self._watchers
+
 
 def prefix_end(prefix: bytes) -> bytes:
     """Return the `range_end` that covers every key with this prefix.

@@ -243,3 +243,6 @@ class RawNode:
         if self.raft.role is not Role.LEADER:
             return {}
         return {member: peer.match for member, peer in self.raft.tracker.progress.items()}
+
+    def check_invariants(self) -> None:
+        self.raft.check_invariants()

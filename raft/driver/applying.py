@@ -192,3 +192,20 @@ class Applying:
         self.installing = None
         self.applied = snapshot.index
         self._requests = {i: read for i, read in self._requests.items() if i > snapshot.index}
+
+    def check_invariants(self) -> None:
+        index = self.applied
+        if self.installing is None:
+            durable = self._machine.durable_index()
+            assert durable <= index <= self.commit, (durable, index, self.commit)
+        else:
+            index = self.installing.index
+        assert all(at > self.applied for at in self._requests)
+        for waiting in self._waiting:
+            if isinstance(waiting, Snapshot):
+                assert index < waiting.index, (index, waiting.index)
+                index = waiting.index
+            else:
+                assert waiting[0].index == index + 1, (waiting[0].index, index)
+                index = waiting[-1].index
+        assert index <= self.commit, (index, self.commit)

@@ -170,3 +170,9 @@ class Checkpoints:
             before = self.size_bytes
             self._storage.compact(index)
             self._marked_bytes -= before - self.size_bytes
+
+    def check_invariants(self) -> None:
+        indexes = [index for index, _ in self._conf_states]
+        assert indexes == sorted(indexes), f"configurations at {indexes}"
+        assert all(index > self._marker for index in indexes[1:]), (self._marker, indexes)
+        assert self._sending >= 0 and self._marked_bytes >= 0, (self._sending, self._marked_bytes)

@@ -180,6 +180,10 @@ class RaftDriver(Driver):
         """Each member's match index. Empty unless this member is the leader."""
         return self._node.matches()
 
+    def check_invariants(self) -> None:
+        for part in (self._node, self._applying, self._checkpoints, self.wal):
+            part.check_invariants()
+
     def successor(self) -> int:
         """The best target for a leadership transfer, or NONE if no other voter is connected."""
         return self._elections.successor()

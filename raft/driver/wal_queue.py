@@ -146,3 +146,7 @@ class WalQueue:
     def abandon(self) -> None:
         """Unblock `flush`: the WAL has failed, so the pending jobs will never complete."""
         self._flushed.set()
+
+    def check_invariants(self) -> None:
+        assert self.durable_commit <= self.submitted_commit
+        assert self.busy or self.durable_commit == self.submitted_commit, "a commit was lost"

@@ -118,6 +118,11 @@ class Acceptor:
         for transport in list(self._open.values()):
             transport.abort()
 
+    def check_invariants(self) -> None:
+        for (member, _), transport in self._open.items():
+            known = self.identity.membership.knows(member)
+            assert known or transport.is_closing(), f"unknown member {member:x} is connected"
+
 
 class IncomingHandshake(asyncio.Protocol):
     """An accepted connection's initial protocol, which performs the handshake.

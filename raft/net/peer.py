@@ -184,3 +184,9 @@ class Peer:
         self._attempts += 1
         if self.refused:
             self._gone(self.member)
+
+    def check_invariants(self) -> None:
+        assert not self._task.done(), f"no task connects to member {self.member:x}"
+        assert self.stream is None or not self._refusals, (
+            f"{self.member:x} is connected but refusing"
+        )

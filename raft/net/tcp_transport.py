@@ -125,6 +125,13 @@ class TcpTransport(Transport):
         peer = self._peers.get(member)
         return None if peer is None or peer.stream is None else peer.stream.opened_at
 
+    def check_invariants(self) -> None:
+        self.acceptor.check_invariants()
+        for member, peer in self._peers.items():
+            urls = self._identity.membership.peers.get(member, ())
+            assert peer.urls == [PeerUrl.parse(url) for url in urls], f"old URLs of {member:x}"
+            peer.check_invariants()
+
     # -- peers
 
     def _follow(self) -> None:

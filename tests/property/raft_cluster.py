@@ -284,7 +284,7 @@ class World:
             self.send_request(member)
         else:
             self.fault(member)
-        member.core.raft.check_invariants()
+        member.core.check_invariants()
 
     def able(self, kind: str) -> list[Member]:
         """The members that have work of this kind."""

@@ -9,7 +9,6 @@ from esker.mvcc.key_index import KeyIndex
 from esker.mvcc.revision import Revision, row_key, tombstone_key
 from esker.mvcc.tree_index import Span, TreeIndex
 from tests.examples import examples
-from tests.mvcc_invariants import check_entry, check_index
 
 Change = tuple[Revision, bool]
 
@@ -71,7 +70,7 @@ def test_reads_and_compactions(changes, compactions):
         assert dead == expected
         if vanished:
             return
-        check_entry(entry)
+        entry.check_invariants()
     lowest = compactions[-1] if compactions else 0
     for at in range(lowest, top + 2):
         assert entry.at(at) == state(changes, at)
@@ -118,7 +117,7 @@ def test_the_journal_finds_every_dead_row(script, visits):
             expected += rows([c for c in history[name] if c not in left])
             history[name] = left
         assert sorted(taken) == sorted(expected)
-        check_index(index)
+        index.check_invariants()
         alive = [name for name in NAMES if state(history[name], main)]
         assert [e.key for e in index.present(Span(b"\0", b"\0"), 10**6)] == alive
         assert set(index.entries) == {name for name in NAMES if history[name]}

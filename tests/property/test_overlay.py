@@ -13,7 +13,6 @@ from esker.mvcc.backend import KEY
 from esker.mvcc.overlay import Batch, Overlay
 from tests.examples import examples
 from tests.memory_backend import MemoryRows
-from tests.mvcc_invariants import check_overlay
 
 LEASE = "lease"
 keys = st.integers(0, 9).map(lambda number: b"%d" % number)
@@ -98,7 +97,7 @@ class OverlayMachine(RuleBasedStateMachine):
 
     @invariant()
     def all_rows_are_read(self) -> None:
-        check_overlay(self.overlay)
+        self.overlay.check_invariants()
         for table, rows in self.rows.items():
             assert self.overlay.range(table, b"", b"\xff", 0) == sorted(rows.items())
         requested = [b"%d" % number for number in range(10)]

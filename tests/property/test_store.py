@@ -27,7 +27,6 @@ from esker.protocol.messages import (
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model
-from tests.mvcc_invariants import check_store
 from tests.unit.mvcc.stores import events_between
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"b", b"c"])
@@ -164,7 +163,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.reading = None
         self.backend = self.backend.crash()
         self.store = restored(self.backend)
-        check_store(self.store)
+        self.store.check_invariants()
         pending = self.store.pending_compaction()
         self.jobs = [pending] if pending else []
         for entry in self.log[self.backend.applied()[0] :]:
@@ -218,7 +217,7 @@ class StoreMachine(RuleBasedStateMachine):
     @invariant()
     def agrees(self) -> None:
         store, model = self.store, self.model
-        check_store(store)
+        store.check_invariants()
         assert store.current_rev == model.revision
         assert store.compact_rev == model.compacted
         now = model.select(b"\x00", b"\x00", model.revision)

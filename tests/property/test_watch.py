@@ -24,7 +24,6 @@ from esker.protocol.messages import DeleteRangeRequest, PutRequest, RequestOp, T
 from tests.examples import examples
 from tests.memory_backend import MemoryBackend
 from tests.model import Model, in_range
-from tests.mvcc_invariants import check_watches
 
 KEYS = st.sampled_from([b"a", b"a\x00", b"ab", b"b", b"c", b"\xff"])
 RANGES = st.one_of(
@@ -377,7 +376,7 @@ class WatchMachine(RuleBasedStateMachine):
         who %= len(self.clients)
         stream = self.clients[who].stream
         while not stream.close():
-            check_watches(self.watches)
+            self.watches.check_invariants()
         assert stream.close()
         assert stream.take() == []
         self.clients[who] = Client(self)
@@ -408,7 +407,7 @@ class WatchMachine(RuleBasedStateMachine):
 
     @invariant()
     def agrees(self) -> None:
-        check_watches(self.watches)
+        self.watches.check_invariants()
         assert self.due or not self.watches.behind, "catch_up is due, and on_behind was not called"
         status = self.watches.status()
         assert status.streams == len(self.clients)
@@ -439,7 +438,7 @@ class WatchMachine(RuleBasedStateMachine):
                 client.nothing_missing(reader, current)
             while not client.stream.close():
                 pass
-        check_watches(self.watches)
+        self.watches.check_invariants()
         status = self.watches.status()
         assert status[:3] == (0, 0, 0) and status.pending_events == 0
 

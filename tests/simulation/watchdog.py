@@ -7,8 +7,6 @@ from typing import Any
 
 from esker.mvcc.store import Store
 from esker.protocol.messages import AlarmType
-from tests.mvcc_invariants import check_store, check_watches
-from tests.raft_invariants import check_driver
 from tests.simulation.history import History, Violation, check_membership
 from tests.simulation.sim_cluster import SimCluster, SimMember
 
@@ -78,13 +76,13 @@ class Watchdog:
     def _check_structures(self, member: SimMember) -> None:
         parts = member.parts
         try:
-            check_store(parts.replica.store)
+            parts.replica.store.check_invariants()
             parts.replica.applier.lessor.check_invariants(parts.replica.store.leases)
             parts.replica.applier.members.check_invariants()
             parts.replica.applier.alarms.check_invariants()
             parts.access.store.check_invariants()
-            check_watches(parts.watches.store)
-            check_driver(parts.driver)
+            parts.watches.store.check_invariants()
+            parts.driver.check_invariants()
             parts.replica.check_invariants()
             parts.scheduler.check_invariants()
             parts.budget.check_invariants()

@@ -76,7 +76,7 @@ class RaftEnv:
         except RaftError as error:
             self.out.append(f"{type(error).__name__}: {error}")
         for node in self.nodes.values():
-            node.core.raft.check_invariants()
+            node.core.check_invariants()
         lines = list(self.out)
         self.out.clear()
         return [] if "quiet" in command.words else lines

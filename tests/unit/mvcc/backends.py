@@ -22,7 +22,6 @@ from esker.mvcc.backend import KEY, META, Backend
 from esker.mvcc.lmdb.backend import LmdbBackend
 from esker.node.apply import schema
 from tests.memory_backend import MemoryBackend
-from tests.mvcc_invariants import check_backend
 
 END = b"\xff" * 24
 LEASE = "lease"
@@ -146,7 +145,7 @@ class LmdbRig:
     def run_until(self, happened: Callable[[], object]) -> None:
         while not happened():
             self.posts.get(timeout=WAIT_SECONDS)()
-            check_backend(self.backend)
+            self.backend.check_invariants()
 
     def turn(self) -> None:
         self.backend.force_commit()
@@ -156,7 +155,7 @@ class LmdbRig:
     def run_posted(self) -> None:
         while not self.posts.empty():
             self.posts.get()()
-            check_backend(self.backend)
+            self.backend.check_invariants()
 
     def settle(self) -> None:
         self.run_posted()

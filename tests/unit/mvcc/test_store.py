@@ -12,7 +12,6 @@ from esker.mvcc.schema import FINISHED_COMPACTED_REV
 from esker.mvcc.steps import finish
 from esker.mvcc.store import Store
 from tests.memory_backend import MemoryBackend
-from tests.mvcc_invariants import check_store
 from tests.unit.mvcc.stores import compact, delete, put, restored
 
 
@@ -139,7 +138,7 @@ def test_a_key_written_and_deleted_in_one_txn():
     compact(store, 4)
     assert row_names(store.backend) == ["4"]
     put(store, b"k")
-    check_store(store)
+    store.check_invariants()
 
 
 def test_the_revision_never_drops_below_the_compact_revision():
@@ -152,6 +151,6 @@ def test_the_revision_never_drops_below_the_compact_revision():
     store.compact(4)
     backend.delete_many(KEY, [key for key, _ in backend.range(KEY, b"\0", b"\xff", 0)])
     again = restored(backend)
-    check_store(again)
+    again.check_invariants()
     assert (again.current_rev, again.compact_rev, again.finished_compact_rev) == (4, 4, -1)
     assert put(again, b"k") == 5

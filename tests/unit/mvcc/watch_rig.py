@@ -9,7 +9,6 @@ from esker.mvcc.watch.watchable_store import WatchableStore
 from esker.mvcc.watch.watcher import Limits
 from esker.protocol.kv import Event
 from tests.memory_backend import MemoryBackend
-from tests.mvcc_invariants import check_watches
 from tests.unit.mvcc.stores import delete, put
 
 A = WatchOptions(b"a")
@@ -53,7 +52,7 @@ class Rig:
         taken = self.stream.take()
         while self.watches.behind or self.stream.pending:
             self.watches.catch_up()
-            check_watches(self.watches)
+            self.watches.check_invariants()
             taken += self.stream.take()
         return taken
 

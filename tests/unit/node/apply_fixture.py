@@ -17,7 +17,6 @@ from esker.protocol.messages import (
     TxnRequest,
 )
 from tests.memory_backend import MemoryBackend
-from tests.mvcc_invariants import check_store
 from tests.unit.mvcc.stores import restored
 
 
@@ -106,7 +105,7 @@ class Machine:
         raise AssertionError("a hash without a result")
 
     def check(self) -> None:
-        check_store(self.store)
+        self.store.check_invariants()
         self.lessor.check_invariants(self.store.leases)
         self.alarms.check_invariants()
         self.members.check_invariants()

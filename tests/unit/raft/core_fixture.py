@@ -61,7 +61,7 @@ class Core:
             self.node.appended(ready.mark)
             if ready.committed:
                 self.node.applied(ready.committed[-1].index)
-            self.node.raft.check_invariants()
+            self.node.check_invariants()
         return sent
 
     def step(self, kind: int, sender: int, term: int, **fields: object) -> list[Message]:

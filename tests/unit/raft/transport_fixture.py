@@ -23,7 +23,6 @@ from esker.raft.net.outgoing_stream import CALL_BYTES_MAX
 from esker.raft.net.sockets import PlainSockets, Sockets
 from esker.raft.net.tcp_transport import TcpTransport
 from esker.raft.net.transport import CallFailed, MessageReceiver
-from tests.raft_invariants import check_transport
 from tests.waiting import eventually
 
 CLUSTER = 0xC
@@ -212,7 +211,7 @@ class Member:
         return f"{self.scheme}://{host}:{port}"
 
     def check(self) -> None:
-        check_transport(self.transport)
+        self.transport.check_invariants()
 
     def dial(self, member: int, *urls: str) -> None:
         """Connect to `member` at these URLs from now on."""

@@ -12,7 +12,6 @@ from esker.mvcc.errors import CorruptionError
 from esker.mvcc.kv import WatchMessage, WatchOptions
 from esker.mvcc.revision import first_row_key, row_key
 from esker.mvcc.watch.watcher import Limits
-from tests.mvcc_invariants import check_watches
 from tests.unit.mvcc.stores import compact, restored
 from tests.unit.mvcc.watch_rig import EVERYTHING, TIGHT, A, Rig, events, revisions
 
@@ -136,7 +135,7 @@ def test_a_write_of_very_many_keys_is_read_from_history() -> None:
     while not rig.stream.pending:
         steps += 1
         rig.watches.catch_up()
-        check_watches(rig.watches)
+        rig.watches.check_invariants()
     assert steps >= 95 // 10
     everything, other, progress = rig.settle()
     assert revisions([everything]) == [2] * 95 + [3, 4]
@@ -185,7 +184,7 @@ def test_a_write_for_very_many_watchers_is_delivered_in_slices() -> None:
     delivered = []
     while rig.watches.behind:
         rig.watches.catch_up()
-        check_watches(rig.watches)
+        rig.watches.check_invariants()
         delivered.append(len(rig.stream.take()))
         if len(delivered) == 3:
             rig.watch(b"a")
@@ -207,7 +206,7 @@ def test_a_stream_with_very_many_watchers_is_closed_in_slices() -> None:
     while not rig.stream.close():
         left.append(rig.watches.status().watchers)
         rig.put(b"a")
-        check_watches(rig.watches)
+        rig.watches.check_invariants()
     assert left == [15, 5]
     assert rig.watches.status()[:2] == (0, 0)
 
@@ -384,7 +383,7 @@ def test_a_snapshot_without_the_missing_history_cancels_the_watcher() -> None:
     newer.puts(30)
     compact(newer.store, 20)
     rig.watches.attach(newer.store)
-    check_watches(rig.watches)
+    rig.watches.check_invariants()
     first, second, canceled = rig.settle()
     assert revisions([first, second]) == [2, 3]
     assert canceled == WatchMessage(0, 0, canceled=True, compact_revision=20)

@@ -9,7 +9,6 @@ from esker.mvcc.kv import WatchOptions
 from esker.mvcc.watch.range_tree import RangeTree
 from esker.mvcc.watch.watcher import Limits, ResponseQueue, Watcher
 from esker.mvcc.watch.watcher_group import WatcherGroup
-from tests.mvcc_invariants import check_group, check_tree
 
 QUEUE = ResponseQueue(Limits(), lambda: None)
 
@@ -22,7 +21,7 @@ def group_of(*ranges: tuple[bytes, bytes]) -> WatcherGroup:
     group = WatcherGroup()
     for serial, (key, range_end) in enumerate(ranges):
         group.add(watcher(serial, key, range_end))
-    check_group(group)
+    group.check_invariants()
     return group
 
 
@@ -43,7 +42,7 @@ def test_group_matches_a_linear_scan(
         st.lists(st.sampled_from(list(group)), unique=True) if ranges else st.just([])
     ):
         group.remove(gone)
-    check_group(group)
+    group.check_invariants()
     for key in keys:
         walked = [
             w.serial
@@ -66,4 +65,4 @@ def test_ten_thousand_ranges_stay_balanced() -> None:
     assert depth_of(tree._root) < 50
     for i in range(0, 10_000, 2):
         tree.remove(b"%05d" % i, b"%05d" % (i + 2))
-    assert (check_tree(tree), tree.find(b"05000")) == (5000, [4999])
+    assert (tree.check_invariants(), tree.find(b"05000")) == (5000, [4999])

@@ -29,7 +29,6 @@ from esker.node.files.restore import copy_database, open_tables, restore_snapsho
 from esker.raft.wal.disk import OsDisk
 from esker.raft.wal.wal import Wal
 from tests.etcd_snapshots import unpack
-from tests.mvcc_invariants import check_store
 from tests.unit.mvcc import stores
 from tests.unit.node.files.opening import close, open_backend
 
@@ -90,7 +89,7 @@ def restored(source: Path, data_dir: Path, bump_revision: int = 0) -> tuple[Stor
     async def run() -> tuple[Store, Members]:
         backend = open_backend(str(data_dir / "member/backend"))
         store, members = stores.restored(backend), Members(backend)
-        check_store(store)
+        store.check_invariants()
         members.restore()
         backend.close()
         return store, members

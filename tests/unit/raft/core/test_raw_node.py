@@ -163,7 +163,7 @@ def test_a_rejected_change_leaves_the_configuration_unchanged(change: ConfChange
     with pytest.raises(ConfChangeRejected):
         core.node.apply_conf_change(change)
     assert status_of(core.node).conf_state == ConfState((1,))
-    core.node.raft.check_invariants()
+    core.node.check_invariants()
 
 
 def test_a_snapshot_takes_effect_when_it_is_applied() -> None:

@@ -13,7 +13,6 @@ from esker.raft.core.errors import StepRejected
 from esker.raft.core.kinds import EntryType
 from esker.raft.core.types import ConfState, Entry, Snapshot
 from esker.raft.driver.applying import Applying
-from tests.raft_invariants import check_applying
 from tests.unit.raft.driver_fixture import Machine
 
 BEFORE, AFTER = ConfState((1, 2)), ConfState((1, 2, 3))
@@ -57,13 +56,13 @@ class Bench:
     def commit(self, *entries: Entry) -> None:
         self.applying.commit_to(entries[-1].index)
         self.applying.add(list(entries))
-        check_applying(self.applying)
+        self.applying.check_invariants()
 
     def run(self) -> list[list[int]]:
         """The batches that the machine got."""
         self.machine.batches = []
         assert self.applying.run() is None
-        check_applying(self.applying)
+        self.applying.check_invariants()
         return self.machine.batches
 
 
@@ -135,7 +134,7 @@ def test_a_snapshot_replaces_waiting_entries_but_not_one_that_has_begun(begun: b
     snapshot = Snapshot(7, 2, AFTER)
     bench.applying.commit_to(7)
     bench.applying.replace(snapshot)
-    check_applying(bench.applying)
+    bench.applying.check_invariants()
     assert bench.applying.run() is snapshot
     assert bench.machine.lines == ([b"long 2"] if begun else [])
     bench.commit(line(8))
