@@ -15,7 +15,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator
 from itertools import chain, product
 from operator import attrgetter
@@ -120,7 +119,7 @@ class BboltFile:
             raise DamagedFile("page 0: neither of the two meta pages is valid")
         _, self.page_size, self.page_count, root = meta
         needed = self.page_size * self.page_count
-        if (size := file.seek(0, os.SEEK_END)) < needed:
+        if (size := file.seek(0, 2)) < needed:  # To its end.
             raise DamagedFile(
                 f"page {size // self.page_size}: the file ends here, after {size} bytes;"
                 f" its last transaction needs {needed}"
