@@ -7,9 +7,8 @@ DIRECTORY has `etcd`, `etcdctl`, `etcdutl`, and `benchmark` from etcd's `tools` 
 The rows of the API server and the switch need KUBE_APISERVER. The client's rows need
 `pip install aetcd`, and those of the recipes `pip install kazoo`, Java, and ZooKeeper from Debian
 or at ZOOKEEPER_JAR. Those of the jobs need Redis on the PATH or at REDIS_SERVER, PostgreSQL's
-programs in POSTGRES_BIN, and
-`pip install arq celery 'pgqueuer[asyncpg]' 'django<6' django-tasks-db 'psycopg[binary]'`, and then
-`pip install -U redis`, because Celery needs a later one than arq asks for.
+programs in POSTGRES_BIN, and `pip install arq celery 'pgqueuer[asyncpg]' 'django<6' django-tasks-db
+'psycopg[binary]'`, and then `pip install -U redis`, because Celery needs a later one than arq does.
 
 Every run gets a new cluster on loopback, and the two sides take turns. A figure is the median of
 its rounds. In parentheses is the rival's figure divided by esker's, so above 1, esker is better.
