@@ -6,13 +6,16 @@ revision as it applies it, and the member that took the call adds the client. Re
 consecutive, which lets `eskerctl audit` tell whether any line is missing.
 
 A restore begins another history, whose revisions may repeat. Each line therefore has the cluster's
-origin, and a line without changes notes the revision whenever a term begins.
+origin, and a line without changes notes the revision at a start, after a snapshot, and whenever a
+term begins.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
@@ -22,12 +25,13 @@ from esker.mvcc.pairs import StoredEvent
 from esker.mvcc.store import Store
 from esker.mvcc.txn import WriteTxn
 from esker.node.activity.audit import user_text
+from esker.node.activity.audit_file import AuditFile
 from esker.node.activity.call_log import Call, Fields
 from esker.node.api.audit_keys import as_unique_text
 from esker.node.api.log_messages import LeaseExpireRequest
 from esker.node.apply.requests import CLUSTER, decode, identity_of, request_id_of, type_of
 from esker.node.replication.replica import Replica
-from esker.node.runtime.callbacks import Relay, run_in_slices
+from esker.node.runtime.callbacks import Relay
 from esker.protocol import messages as m
 
 log = logging.getLogger("esker.audit")
@@ -36,6 +40,9 @@ LINE_CHARACTERS: Final = 3000
 """A revision with more keys gets several lines, because journald splits a long one."""
 _CHANGE_CHARACTERS: Final = 14
 _LINES_PER_SLICE: Final = 16
+_WAIT_SECONDS: Final = 0.02
+_WAITING_REVISIONS_MAX: Final = 16
+"""Large revisions wait for the file's thread. Each holds its changes, so only a few may."""
 
 _CAUSES: Final[dict[object, str]] = {
     m.PutRequest: "put",
@@ -48,38 +55,53 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class ChangeAudit:
-    """`write` takes a line, and must not block. `member` is this member's name.
+    """`member` is this member's name.
 
     `_unfinished` has the remaining lines of large revisions, which are written in slices.
     """
 
-    def __init__(self, write: Callable[[bytes], None], member: str, replica: Replica) -> None:
-        self._write = write
+    def __init__(self, file: AuditFile, member: str, replica: Replica) -> None:
+        self._file = file
         self._member = member
         self._replica = replica
         self._unfinished: dict[int, Iterator[None]] = {}
         self._follow(replica.store)
         replica.store_observers.append(self._follow)
-        replica.term_observers.append(self._term_began)
+        replica.term_observers.append(lambda _term: self._note_revision())
 
     def finish(self) -> None:
         """Call this when the member stops."""
         for steps in list(self._unfinished.values()):
             for _ in steps:
-                pass
+                while self._file.is_catching_up:
+                    time.sleep(_WAIT_SECONDS)
 
     def _follow(self, store: Store) -> None:
         store.write_observers.append(self._write_ended)
+        if store.current_rev > 1:  # A new member knows no origin until it has a snapshot.
+            self._note_revision()
 
-    def _term_began(self, _term: int) -> None:
-        self._write(_encode(self._new_line(self._replica.store.current_rev)) + b"\n")
+    def _note_revision(self) -> None:
+        self._file.add(_encode(self._new_line(self._replica.store.current_rev)) + b"\n")
+
+    def _write_slice(self, steps: Iterator[None]) -> None:
+        """Write the next lines of a revision, and schedule the rest."""
+        for _ in steps:
+            asyncio.get_running_loop().call_soon(self._resume, steps)
+            return
+
+    def _resume(self, steps: Iterator[None]) -> None:
+        if self._file.is_catching_up and len(self._unfinished) <= _WAITING_REVISIONS_MAX:
+            asyncio.get_running_loop().call_later(_WAIT_SECONDS, self._resume, steps)
+        else:
+            self._write_slice(steps)
 
     def _write_ended(self, txn: WriteTxn) -> None:
         try:
             line = self._describe(txn.revision, self._replica.applier.entry_data)
             steps = self._write_parts(line, txn.changes, txn.revision)
             self._unfinished[txn.revision] = steps
-            run_in_slices(steps)
+            self._write_slice(steps)
         except Exception:  # It would stop every member, and again at each start.
             log.exception("could not log revision %d", txn.revision)
 
@@ -117,7 +139,7 @@ class ChangeAudit:
             if len(pairs) < len(changes):
                 line["part"] = [start, len(changes)]
             line["changes"] = pairs
-            self._write(_encode(line) + b"\n")
+            self._file.add(_encode(line) + b"\n")
             start += len(pairs)
             lines += 1
             if lines % _LINES_PER_SLICE == 0:

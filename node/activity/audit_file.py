@@ -68,6 +68,15 @@ class AuditFile:
         if len(self._lines) == 1:
             self._wakeup.set()
 
+    @property
+    def is_failing(self) -> bool:
+        return self._is_failing or time.monotonic() - self._busy_since > HUNG_SECONDS
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether many lines are queued, and waiting would make room."""
+        return self._added - self._written > WAITING_BYTES_MAX // 4 and not self.is_failing
+
     def reopen(self) -> None:
         """Create the file if it has been renamed or deleted, without waiting for the next line."""
         self._wakeup.set()
@@ -82,9 +91,8 @@ class AuditFile:
             log.error("the audit log lacks its last lines", extra={"lost": lost})
 
     def metrics(self) -> Iterator[Metric]:
-        is_failing = self._is_failing or time.monotonic() - self._busy_since > HUNG_SECONDS
         yield GaugeMetricFamily(
-            "esker_audit_log_failing", "1 while the audit log cannot be written.", is_failing
+            "esker_audit_log_failing", "1 while the audit log cannot be written.", self.is_failing
         )
         yield CounterMetricFamily(
             "esker_audit_log_lost_lines", "Lines that the audit log had to drop.", self.lost

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from hashlib import sha256
 from typing import Final
 
 KEY_BYTES_MAX: Final = 1024
 """A longer key is cut, because even a client that is denied can send a megabyte."""
+_ESCAPED: Final = re.compile(rb"(?:[^\\]|\\(?:x[0-9a-f]{2}|[\\nrt']))*+")
 
 
 def as_text(key: bytes) -> str:
@@ -21,6 +23,16 @@ def as_text(key: bytes) -> str:
     if "\\" in text or not text.isprintable():
         text = repr(head)[2:-1]
     return text + "..." if len(key) > KEY_BYTES_MAX else text
+
+
+def from_text(text: str) -> bytes:
+    r"""Undo `as_text`. What that cannot have written is taken literally.
+
+    >>> from_text(r"a\xff\\"), from_text("é"), from_text(r"C:\dir")
+    (b'a\xff\\', b'\xc3\xa9', b'C:\\dir')
+    """
+    data = text.encode(errors="surrogateescape")
+    return data.decode("unicode_escape").encode("latin-1") if _ESCAPED.fullmatch(data) else data
 
 
 def as_unique_text(key: bytes) -> str:

@@ -84,7 +84,7 @@ def new_client_port(parts: Parts, audit_file: AuditFile | None = None) -> Client
     audit = changes = None
     if audit_file is not None:
         audit = Audit(audit_file.add, config.name, applier.auth.has_user)
-        changes = ChangeAudit(audit_file.add, config.name, replica)
+        changes = ChangeAudit(audit_file, config.name, replica)
     observer = Observer(log, parts.scheduler, parts.histograms.requests, audit)
 
     jobs = JobService(lambda user, peer: Sniffer(clients, lambda _: user, peer), tasks.current_call)

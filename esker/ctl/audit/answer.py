@@ -33,7 +33,7 @@ class Answer(msgspec.Struct):
 
 def answer_for(key: bytes, lines: Iterable[Line]) -> Answer | None:
     """Return None if there are no lines."""
-    histories, unfinished = _collect(key, lines)
+    histories, unfinished, losses = _collect(key, lines)
     if not histories:
         return None
     ordered = sorted(histories.values(), key=lambda each: each.first_time)
@@ -49,18 +49,27 @@ def answer_for(key: bytes, lines: Iterable[Line]) -> Answer | None:
         doubt = "the logs are of more than one cluster or release at a time"
     elif current.went_back:
         doubt = "the cluster has gone back to an earlier revision"
+    elif any(time >= current.last_time for time in losses):
+        doubt = "a member has dropped lines since the last one"
     else:
         doubt = _doubt_about(final) or current.doubt()
     last = final if isinstance(final, Change) and not doubt else None
     return Answer(timelines, current.end, current.last_time, doubt, last)
 
 
-def _collect(key: bytes, lines: Iterable[Line]) -> tuple[dict[str, History], dict[str, Line]]:
-    """Also return the calls that ended before their write was applied, by proposal."""
+def _collect(
+    key: bytes, lines: Iterable[Line]
+) -> tuple[dict[str, History], dict[str, Line], list[datetime]]:
+    """Also return the calls that ended before their write was applied, by proposal, and the times
+    at which members have reported dropped lines.
+    """
     histories: dict[str, History] = {}
     unfinished: dict[str, Line] = {}
+    losses = []
     for line in lines:
-        if line.history:
+        if line.lost:
+            losses.append(line.time)
+        elif line.history:
             if line.history not in histories:
                 histories[line.history] = History(as_unique_text(key), line)
             histories[line.history].add(line)
@@ -70,7 +79,7 @@ def _collect(key: bytes, lines: Iterable[Line]) -> tuple[dict[str, History], dic
             if _OF_CALLS not in histories:
                 histories[_OF_CALLS] = CallHistory(key, line)
             histories[_OF_CALLS].add(line)
-    return histories, unfinished
+    return histories, unfinished, losses
 
 
 def _fills_first_gap(earlier: History, events: list[Change | Gap]) -> bool:
@@ -82,6 +91,8 @@ def _fills_first_gap(earlier: History, events: list[Change | Gap]) -> bool:
 def _doubt_about(event: Change | Gap | None) -> str:
     if event is None:
         return ""
+    if isinstance(event, Gap) and event.is_before_the_logs:
+        return "it has not changed since the logs begin"
     if isinstance(event, Gap):
         return f"the logs lack revisions between {event.first} and {event.last}"
     if event.action == MAYBE:

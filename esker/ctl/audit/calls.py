@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 from esker.ctl.audit.history import Change, Gap, History
 from esker.ctl.audit.lines import Line
-from esker.node.api.audit_keys import KEY_BYTES_MAX, as_text
+from esker.node.api.audit_keys import KEY_BYTES_MAX, as_text, from_text
 
 MAYBE = "maybe delete"
 
@@ -81,14 +81,5 @@ class CallHistory(History):
         return ""
 
     def _is_in(self, first: str, end: str) -> bool:
-        key, bound = self._bytes, _as_bytes(end)
-        return _as_bytes(first) <= key and (key < bound or bound == b"\0")
-
-
-def _as_bytes(text: str) -> bytes:
-    r"""Undo `as_text`.
-
-    >>> _as_bytes(r"a\xff\\"), _as_bytes("é")
-    (b'a\xff\\', b'\xc3\xa9')
-    """
-    return text.encode().decode("unicode_escape", "replace").encode("latin-1", "replace")
+        key, bound = self._bytes, from_text(end)
+        return from_text(first) <= key and (key < bound or bound == b"\0")

@@ -63,6 +63,11 @@ class Gap(msgspec.Struct, tag="gap", tag_field="type"):
     last: int
     count: int
 
+    @property
+    def is_before_the_logs(self) -> bool:
+        """As after a restore, which skips revisions, or once old files have been deleted."""
+        return self.count == self.last - FIRST_REVISION + 1
+
 
 class History:
     """Takes lines in any order, also twice. `key` is spelled as in them.

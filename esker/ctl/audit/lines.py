@@ -7,7 +7,8 @@ import gzip
 import io
 import lzma
 import zlib
-from collections.abc import Callable, Iterator
+from codecs import BOM_UTF8
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 from typing import Annotated, Any
 
@@ -16,18 +17,14 @@ import zstandard
 
 READ_ERRORS = (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError)
 
-_DECOMPRESSORS: dict[bytes, Callable[[Any], Any]] = {
-    b"\x1f\x8b": gzip.open,
-    b"BZh": bz2.open,
-    b"\xfd7zXZ": lzma.open,
-    b"\x28\xb5\x2f\xfd": lambda file: io.BufferedReader(
-        zstandard.ZstdDecompressor().stream_reader(file, read_across_frames=True)
-    ),
-}
+_PADDING = b"\0" + BOM_UTF8
+"""What a truncation or an editor leaves before the first line."""
 
 
 class Line(msgspec.Struct, gc=False):
-    """A line about a revision has a `history`, and one about a call has a `method`."""
+    """A line about a revision has a `history`, and one about a call has a `method`. One with
+    `lost` stands for so many that were dropped.
+    """
 
     time: Annotated[datetime, msgspec.Meta(tz=True)]
     member: str = ""
@@ -47,22 +44,52 @@ class Line(msgspec.Struct, gc=False):
     keys: tuple[str, ...] = ()
     ranges: tuple[tuple[str, str], ...] = ()
     deleted: int = 0
+    lost: int = 0
+
+
+class NoAuditLog(ValueError):
+    """A file has text, but no line of an audit log."""
 
 
 def read_lines(file: io.BufferedReader) -> Iterator[Line]:
     """Skip the ordinary log, which may share the stream, and lines that a crash has cut short.
 
-    Raises READ_ERRORS.
+    Raises READ_ERRORS and NoAuditLog.
     """
-    start = file.peek(5)
-    decompress = next(
-        (how for magic, how in _DECOMPRESSORS.items() if start.startswith(magic)), None
-    )
     decode = msgspec.json.Decoder(Line).decode
-    for text in decompress(file) if decompress else file:
+    has_text = has_lines = False
+    for text in _decompressed(file):
+        has_text = has_text or not text.isspace()
         try:
-            line = decode(text)
+            line = decode(text.lstrip(_PADDING))
         except (msgspec.DecodeError, UnicodeDecodeError):
             continue
-        if line.history or line.method:
+        if line.history or line.method or line.lost:
+            has_lines = True
             yield line
+    if has_text and not has_lines:
+        raise NoAuditLog
+
+
+def _decompressed(file: io.BufferedReader) -> Iterable[bytes]:
+    start = file.peek(5)
+    formats: dict[bytes, Callable[[Any], Iterable[Any]]] = {
+        b"\x1f\x8b": gzip.open,
+        b"BZh": bz2.open,
+        b"\xfd7zXZ": lzma.open,
+        zstandard.FRAME_HEADER: _zstd_lines,
+    }
+    return next((read(file) for magic, read in formats.items() if start.startswith(magic)), file)
+
+
+def _zstd_lines(file: io.BufferedReader) -> Iterator[bytes]:
+    """The library's own reader would not notice that the file is cut short."""
+    frame, rest = None, b""
+    while data := (frame and frame.unused_data) or file.read(1 << 14):
+        if frame is None or frame.eof:
+            frame = zstandard.ZstdDecompressor().decompressobj()
+        *lines, rest = (rest + frame.decompress(data)).split(b"\n")
+        yield from filter(None, lines)
+    if frame and not frame.eof:
+        raise EOFError("it is cut short")
+    yield from filter(None, [rest])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import cast
@@ -13,10 +12,11 @@ import msgspec
 
 from esker.ctl.audit.answer import Answer, answer_for
 from esker.ctl.audit.history import Change, Gap
-from esker.ctl.audit.lines import READ_ERRORS, Line, read_lines
+from esker.ctl.audit.lines import READ_ERRORS, Line, NoAuditLog, read_lines
 from esker.ctl.options import ARGS, BAD_ARGUMENTS, BAD_FEATURE, ERROR, fail, write_format
 from esker.ctl.output import emit
 from esker.ctl.parsing import Command
+from esker.node.api.audit_keys import from_text
 
 _PAST_TENSE = {"put": "put", "delete": "deleted", "change": "changed"}
 
@@ -34,10 +34,10 @@ def audit(ctx: click.Context, args: Sequence[str]) -> None:
         fail("audit takes a key, and the audit logs of all members", BAD_ARGUMENTS)
     if write_format() not in ("simple", "json"):
         fail(f"{write_format()} not supported as output format", BAD_FEATURE)
-    answer = answer_for(os.fsencode(args[0]), _lines_of(args[1:]))
+    answer = answer_for(from_text(args[0]), _lines_of(args[1:]))
     if answer is None:
-        fail("the files have no line of an audit log. From journalctl, use `--output cat`")
-    emit(simple=_report(answer), json=lambda: msgspec.to_builtins(answer), fields=[])
+        fail("the files have no line about a revision")
+    emit(simple=_report(args[0], answer), json=lambda: msgspec.to_builtins(answer), fields=[])
     ctx.exit(ERROR if answer.doubt else 0)
 
 
@@ -46,16 +46,23 @@ def _lines_of(paths: Sequence[str]) -> Iterator[Line]:
         try:
             with click.open_file(path, "rb") as file:
                 yield from read_lines(cast(io.BufferedReader, file))
+        except NoAuditLog:
+            fail(
+                f"{path} has no line of an audit log. Lines must be UTF-8, without a prefix:"
+                " use `journalctl --output cat`, or `kubectl logs` without --timestamps"
+            )
         except READ_ERRORS as error:
             fail(f"cannot read {path}: {getattr(error, 'strerror', None) or error}")
 
 
-def _report(answer: Answer) -> Iterator[str]:
+def _report(key: str, answer: Answer) -> Iterator[str]:
     for number, events in enumerate(answer.histories):
         if number:
-            yield "-- The logs begin anew: after a restore, an upgrade, or in another cluster."
+            yield "-- The logs begin anew: after a recovery, an upgrade, or in another cluster."
         for event in events:
-            if isinstance(event, Gap):
+            if isinstance(event, Gap) and event.is_before_the_logs:
+                yield f"-- The logs begin after revision {event.last}."
+            elif isinstance(event, Gap):
                 yield f"-- {event.count} missing from revision {event.first} to {event.last}"
             else:
                 yield f"{event.revision}  {_time(event.time)}  {_describe(event)}"
@@ -63,7 +70,8 @@ def _report(answer: Answer) -> Iterator[str]:
     if answer.doubt:
         yield f"Cannot know who changed it last: {answer.doubt}. {end}"
     elif answer.last is None:
-        yield f"The key has never existed. {end}"
+        since = " since the logs began anew" if len(answer.histories) > 1 else ""
+        yield f"The key {key!r} has never existed{since}. {end}"
     else:
         yield f"Last change: {_describe(answer.last)}. {end}"
 

@@ -6,6 +6,7 @@ import bz2
 import gzip
 import json
 import lzma
+from codecs import BOM_UTF8
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -38,7 +39,15 @@ def as_file(*lines: Line) -> bytes:
     return "".join(json.dumps(line, default=datetime.isoformat) + "\n" for line in timed).encode()
 
 
-CUT = gzip.compress(as_file(change(2)))[:-9]
+NEXT = as_file(change(3, "delete"))
+BAD_FILES = {
+    "missing": None,
+    "text": b"text\n",
+    "prefixed": b"2027-01-10T12:00:00Z " + NEXT,
+    "utf-16": NEXT.decode().encode("utf-16"),
+    "cut gzip": gzip.compress(NEXT)[:-9],
+    "cut zstd": zstandard.compress(NEXT) + zstandard.compress(NEXT)[:-9],
+}
 OLD_PUT, OLD_OTHER = old(2, keys=["key"]), old(3, keys=["other"])
 OLD_RANGE = {"method": "KV/DeleteRange", "ranges": [["k", "\\x00"]], "deleted": 1}
 
@@ -50,6 +59,8 @@ LAST_CHANGES: dict[str, tuple[list[Line], int | None]] = {
     "a replay": ([change(2), change(3), change(2, client=""), change(3, client="")], 3),
     "a lagging member": ([change(2), change(3), mark(2, member="n2")], 3),
     "half a revision": ([change(2), change(3, key="other", part=[0, 2])], None),
+    "lines dropped at the end": ([change(2), {"lost": 8}], None),
+    "calls dropped earlier": ([change(2), {"lost": 8}, change(3, key="other")], 2),
     "a restore": ([change(2), change(3), mark(2, history="2")], None),
     "a change since a restore": ([change(2), change(9), change(3, history="2")], 3),
     "two clusters": ([change(2), change(2, history="2"), change(3)], None),
@@ -89,12 +100,29 @@ def test_compressed_files_are_read_in_any_order(tmp_path: Path, capsys, module) 
     assert [line.split()[0] for line in changes] == ["2", "3", "4"] and "eve" in verdict
 
 
-@pytest.mark.parametrize(
-    "content", [None, b"", b"text\n", CUT], ids=["missing", "empty", "text", "cut"]
-)
-def test_a_bad_file_gives_no_answer(tmp_path: Path, capsys, content: bytes | None) -> None:
+@pytest.mark.parametrize("content", BAD_FILES.values(), ids=BAD_FILES)
+def test_one_bad_file_leaves_no_answer(tmp_path: Path, capsys, content: bytes | None) -> None:
+    (tmp_path / "good").write_bytes(as_file(change(2)))
     if content is not None:
-        (tmp_path / "log").write_bytes(content)
-    assert cli.run(["audit", "key", str(tmp_path / "log")]) == 1
+        (tmp_path / "bad").write_bytes(content)
+    assert cli.run(["audit", "key", str(tmp_path / "good"), str(tmp_path / "bad")]) == 1
     output = capsys.readouterr()
-    assert output.err and not output.out
+    assert str(tmp_path / "bad") in output.err and not output.out
+
+
+@pytest.mark.parametrize("start", [BOM_UTF8, bytes(100)], ids=["an editor", "copytruncate"])
+def test_empty_files_and_padding(tmp_path: Path, capsys, start: bytes) -> None:
+    (empty := tmp_path / "empty").touch()
+    (path := tmp_path / "log").write_bytes(start + as_file(change(2)))
+    assert cli.run(["audit", "key", str(empty)]) == 1
+    assert cli.run(["audit", "key", str(empty), str(path), "-w", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["last"]["revision"] == 2
+
+
+@pytest.mark.parametrize(
+    ("typed", "logged"), [(r"a\x00b", r"a\x00b"), (r"a\\b", r"a\\b"), (r"C:\dir", r"C:\\dir")]
+)
+def test_a_key_may_be_spelled_as_in_the_log(tmp_path: Path, capsys, typed, logged) -> None:
+    (path := tmp_path / "log").write_bytes(as_file(change(2, key=logged)))
+    assert cli.run(["audit", typed, str(path), "-w", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["last"]["revision"] == 2

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+import esker
+from esker.client import op
 from tests.cluster.backups import ModelWriter
 from tests.cluster.certificates import Authority
 from tests.cluster.conftest import NewCluster
@@ -99,6 +101,34 @@ def test_a_restore_ends_what_the_logs_know(new_cluster: NewCluster, tmp_path: Pa
     revision = member.client.put(b"color", b"green")
     assert member.stop() == 0
     assert audit("color", log)["last"]["revision"] == revision
+
+
+def test_a_member_notes_the_revisions_that_a_snapshot_has_skipped(
+    new_cluster: NewCluster, tmp_path: Path
+) -> None:
+    cluster = new_cluster(snapshot_count=20, snapshot_catchup_entries=5)
+    (member := cluster[2]).flags["audit-log"] = str(log := tmp_path / "audit.log")
+    cluster.start()
+    member.client.put(b"color", b"red")
+    assert member.stop() == 0
+    cluster[0].wait_healthy()
+    revision = max(cluster[0].client.put(b"color", b"green") for _ in range(150))
+    member.start()
+    wait_until("it has caught up", lambda: member.client.revision() == revision)
+    assert member.stop() == 0
+    answer = audit("color", log)
+    assert answer["doubt"] and answer["revision"] == revision
+
+
+def test_a_mass_delete_waits_for_the_log(new_cluster: NewCluster, tmp_path: Path) -> None:
+    (member,) = new_cluster(1, audit_log=(log := tmp_path / "audit.log")).start()
+    keys = [f"{number:01000}" for number in range(60_000)]
+    with esker.connect_blocking(member.client_url, timeout=60) as kv:
+        for start in range(0, len(keys), 100):
+            kv.txn(then=[op.put(key, "") for key in keys[start : start + 100]])
+        kv.delete("0", prefix=True)
+    assert member.stop() == 0
+    assert audit(keys[-1], log)["last"]["action"] == "delete"
 
 
 def test_the_console_s_undo_names_the_certificate(tmp_path: Path) -> None:

@@ -37,6 +37,7 @@ class Lines(list[bytes]):
     """Stands for the file."""
 
     add = list.append
+    is_catching_up = False
 
     def take(self, *names: str, having: str = "method") -> list[tuple[Any, ...]]:
         """By default, the lines about calls."""
