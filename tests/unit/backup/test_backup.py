@@ -38,7 +38,7 @@ from esker.node.files.etcd_files.rows import EtcdLease
 from esker.protocol.codec.protobuf import writer
 from esker.snapshots.reporter import SILENT
 from tests.cluster.backups import keys_in
-from tests.unit.ctl.backup_fixture import START, Backup, at, flip_a_bit
+from tests.unit.backup.backup_fixture import START, Backup, at, flip_a_bit
 from tests.unit.mvcc.backends import quick_folder
 
 

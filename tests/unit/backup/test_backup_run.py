@@ -43,7 +43,7 @@ from esker.client.transport.codec import decode
 from esker.node.api.timeline import Timeline
 from esker.protocol.messages import ResponseHeader
 from tests.scripts import script
-from tests.unit.ctl.backup_fixture import START, Backup, at, flip_a_bit
+from tests.unit.backup.backup_fixture import START, Backup, at, flip_a_bit
 
 LEARNER, DOWN, PROXY = UnsupportedForLearner("learner"), Unavailable("down"), Unimplemented("404")
 PASSWORD = AuthenticationFailed("wrong password")

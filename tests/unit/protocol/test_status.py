@@ -61,7 +61,7 @@ def test_locks_and_elections_keep_the_message_and_lose_the_code() -> None:
     assert opaque_status(errors.MalformedMessage("no object")) == ErrorStatus(3, "no object")
 
 
-DOCS = Path(__file__).parents[4] / "docs"
+DOCS = Path(__file__).parents[3] / "docs"
 
 
 def test_each_error_has_advice() -> None:
