@@ -154,12 +154,16 @@ async def _serve(
     if announcer:
         seams = seams._replace(waiting_port=announcer.open_waiting_port)
 
+    extending = asyncio.create_task(extend_start_timeout())
+
+    def stop() -> None:
+        extending.cancel()  # It would extend the timeout of the shutdown too.
+        shutdown.stop()
+
     def opened(member: RunningMember) -> None:
-        _on_stop_signal(shutdown.stop)
+        _on_stop_signal(stop)
         if announcer:
             announcer.follow(member.parts)
-
-    extending = asyncio.create_task(extend_start_timeout())
 
     def serving() -> None:
         extending.cancel()

@@ -54,8 +54,8 @@ class Waiting:
     """One wait, from the first `report` to `end`. It may be for several things in turn.
 
     In a switch from etcd, the port opens at once, and holds gRPC connections until the member
-    serves or has logged advice. No other member serves either, and a client that is turned away
-    backs off: Kubernetes' API server would try after 1, 2.6, 5.2, 9.3 and 16 s.
+    serves or has logged advice. Usually no other member serves either, and a client that is turned
+    away backs off: Kubernetes' API server would try after 1, 2.6, 5.2, 9.3 and 16 s.
 
     - `_since`: when it began, or None.
     - `_advice_at`: when to log `_advice`. `_salvaged`: what followed its text the last time.
@@ -96,6 +96,8 @@ class Waiting:
         if advice.text and now >= self._advice_at:
             self._advice_at = now + REMINDER_SECONDS
             self._has_advised = True
+            if self._port is not None:
+                self._port.hand_over(self._port)  # That turns the held connections away.
             self._salvaged = await asyncio.to_thread(salvage)
             log.warning(f"{advice.reason}. {advice.for_log}{self._salvaged}")
 

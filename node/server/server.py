@@ -103,6 +103,7 @@ class HttpServer:
 
     def hand_over(self, successor: HttpServer) -> None:
         """Pass on the connections to the client URLs that have had no response yet."""
+        successor.clients.connections.sweep(self._loop.time())  # Their timeouts count from now.
         for connection in list(self.clients.connections.open):
             if isinstance(connection, Sniffer):
                 connection.move(self.clients, successor.clients)

@@ -19,6 +19,7 @@ log = logging.getLogger("esker.raft")
 
 SENDING_MAX = 16
 """The maximum number of concurrent transfers, each of which needs buffers and a thread."""
+HEAD_START_SECONDS = 3.0
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.1, 5.0
 """The pause after a failed transfer, which doubles each time. The core would retry with every
 heartbeat, even if the follower's disk stays full for days.
@@ -30,7 +31,7 @@ class SnapshotSender:
 
     That snapshot is newer than the one the core named, so the message is updated to match.
 
-    _sending  the members that are being sent a snapshot
+    _sending  the members that are being sent a snapshot, and since when
     _retries  for each member whose last transfer failed: (the pause, when it ends)
     """
 
@@ -47,7 +48,7 @@ class SnapshotSender:
         self._checkpoints = checkpoints
         self._node = node
         self._runner = runner
-        self._sending: set[int] = set()
+        self._sending: dict[int, float] = {}
         self._retries: dict[int, tuple[float, float]] = {}
 
     def send(self, message: Message) -> None:
@@ -56,7 +57,7 @@ class SnapshotSender:
 
     def ended(self, member: int, ok: bool) -> None:
         """Record the outcome of the transfer to `member`."""
-        self._sending.remove(member)
+        del self._sending[member]
         self._checkpoints.ended_sending(ok)
         pause, _ = self._retries.pop(member, (0.0, 0.0))
         if not ok:
@@ -71,12 +72,17 @@ class SnapshotSender:
 
     def _has_room_for(self, member: int) -> bool:
         """Until the leader can commit, it sends only the copies that a quorum needs. Transfers
-        share its network and its CPU, so a further one would prolong the outage.
+        share its network and its CPU, so a further one would prolong the outage. But they get only
+        a head start, because a receiver may be slow, or have stalled.
         """
         raft, voters = self._node.raft, self._checkpoints.conf_state.voters
+        if len(self._sending) >= SENDING_MAX:
+            return False
         if raft.committed_in_term():
-            return len(self._sending) < SENDING_MAX
-        return member in voters and len(self._sending) < len(voters) // 2
+            return True
+        since = self._runner.now() - HEAD_START_SECONDS
+        recent = [began for began in self._sending.values() if began > since]
+        return member in voters and len(recent) < len(voters) // 2
 
     async def _send(self, message: Message) -> None:
         member = message.to
@@ -85,7 +91,7 @@ class SnapshotSender:
         if is_busy or self._runner.now() < retry_at:
             self._report(member, False)
             return
-        self._sending.add(member)
+        self._sending[member] = self._runner.now()
         self._checkpoints.begin_sending()
         try:
             source = await self._machine.open_snapshot()

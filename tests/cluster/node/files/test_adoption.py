@@ -353,6 +353,15 @@ def test_a_grpc_client_is_served_on_the_connection_that_it_made_during_the_switc
         assert served_put.result() and refused_put.exception()
 
 
+def test_a_held_client_is_turned_away_once_the_switch_is_stuck(new_cluster: NewCluster) -> None:
+    member, *_ = started(new_cluster(), ANY_ETCD)
+    switch([member])
+    says(member, "listening for probes")
+    with socket.create_connection((member.host, member.port), 20) as client:
+        client.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+        assert client.recv(12) == b"HTTP/1.1 503"
+
+
 @pytest.mark.parametrize("is_used", [True, False])
 def test_the_wal_is_read_from_the_newest_snapshot_that_etcd_would_use(
     new_cluster: NewCluster, is_used: bool

@@ -190,6 +190,17 @@ async def test_the_copies_that_a_quorum_needs_go_first() -> None:
     await eventually(lambda: [message.to for message, _ in bench.sent] == [2, 3])
 
 
+async def test_a_stalled_copy_does_not_keep_the_leader_from_its_quorum() -> None:
+    bench = Bench()
+    bench.has_committed = False
+    bench.sender.send(NAMED)
+    await turns(3)
+    bench.now = 10
+    bench.sender.send(msgspec.structs.replace(NAMED, to=3))
+    await turns(3)
+    assert [message.to for message, _ in bench.sent] == [2, 3]
+
+
 async def test_a_follower_that_refuses_is_asked_less_often() -> None:
     bench = Bench()
     for tick in range(600):
