@@ -8,7 +8,7 @@ from typing import Final
 
 KEY_BYTES_MAX: Final = 1024
 """A longer key is cut, because even a client that is denied can send a megabyte."""
-_ESCAPED: Final = re.compile(rb"(?:[^\\]|\\(?:x[0-9a-f]{2}|[\\nrt']))*+")
+_ESCAPED: Final = re.compile(rb"(?:[^\\]|\\(?:x[0-9a-fA-F]{2}|[\\nrt']))*+")
 
 
 def as_text(key: bytes) -> str:

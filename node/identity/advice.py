@@ -44,6 +44,10 @@ class Advice(NamedTuple):
 
 
 CONVERSION = Advice("the conversion of etcd's data")
+COPY = Advice(
+    "a copy of the data from the leader",
+    "That takes a while for a large database. A failed transfer is logged, and retried",
+)
 _RECOVERY_PATHS = (
     *("wal-dir", "secret-file", "peer-cert-file", "peer-key-file", "peer-trusted-ca-file"),
     *("peer-client-cert-file", "peer-client-key-file"),

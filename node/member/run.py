@@ -16,7 +16,7 @@ from math import inf
 
 from esker.mvcc.errors import BackendFailed, CorruptionError
 from esker.node.api.version import VERSION
-from esker.node.identity.advice import Advice
+from esker.node.identity.advice import COPY, Advice
 from esker.node.identity.survey import Lookout
 from esker.node.maintenance.corruption_check import CorruptMember
 from esker.node.member.client_port import ClientPort
@@ -36,10 +36,6 @@ log = logging.getLogger("esker.member")
 _PUBLISH_WAIT_SECONDS = 5.0
 _CATCH_UP_SECONDS = 2.0
 _POLL_SECONDS = 0.25
-_FOR_A_COPY = Advice(
-    "a copy of the data from the leader",
-    "That takes a while for a large database. A failed transfer is logged, and retried",
-)
 _FOR_A_LEADER = Advice(
     "a leader",
     "This member serves no clients before it has been part of a quorum. Start any members that are"
@@ -192,7 +188,7 @@ class RunningMember:
             return self._published.is_set() or now() >= deadline
 
         while not has_state():
-            advice = _FOR_A_COPY if consensus.leader else self.moved or _FOR_A_LEADER
+            advice = COPY if consensus.leader else self.moved or _FOR_A_LEADER
             await self.waiting.report(advice)
             if self._published.is_set():
                 await asyncio.sleep(_POLL_SECONDS)

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from esker.node.config.settings import NodeConfig
-from esker.node.identity.advice import CONVERSION, Advice
+from esker.node.identity.advice import CONVERSION, COPY, Advice
 from esker.node.net.tls import client_listener
 from esker.node.runtime.memory import MemoryBudget
 from esker.node.runtime.scheduler import Scheduler
@@ -96,7 +96,7 @@ class Waiting:
         if advice.text and now >= self._advice_at:
             self._advice_at = now + REMINDER_SECONDS
             self._has_advised = True
-            if self._port is not None:
+            if self._port is not None and advice != COPY:  # A long copy is no fault.
                 self._port.hand_over(self._port)  # That turns the held connections away.
             self._salvaged = await asyncio.to_thread(salvage)
             log.warning(f"{advice.reason}. {advice.for_log}{self._salvaged}")

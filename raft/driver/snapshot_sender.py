@@ -19,7 +19,8 @@ log = logging.getLogger("esker.raft")
 
 SENDING_MAX = 16
 """The maximum number of concurrent transfers, each of which needs buffers and a thread."""
-HEAD_START_SECONDS = 3.0
+HEAD_START_SECONDS, HEAD_START_BYTES_PER_SECOND = 3.0, 100e6
+"""A head start lasts for these seconds, plus the time of the transfer at about 1 Gbit/s."""
 RETRY_SECONDS_MIN, RETRY_SECONDS_MAX = 0.1, 5.0
 """The pause after a failed transfer, which doubles each time. The core would retry with every
 heartbeat, even if the follower's disk stays full for days.
@@ -31,7 +32,7 @@ class SnapshotSender:
 
     That snapshot is newer than the one the core named, so the message is updated to match.
 
-    _sending  the members that are being sent a snapshot, and since when
+    _sending  the members that are being sent a snapshot, and when each head start ends
     _retries  for each member whose last transfer failed: (the pause, when it ends)
     """
 
@@ -80,9 +81,8 @@ class SnapshotSender:
             return False
         if raft.committed_in_term():
             return True
-        since = self._runner.now() - HEAD_START_SECONDS
-        recent = [began for began in self._sending.values() if began > since]
-        return member in voters and len(recent) < len(voters) // 2
+        ahead = [until for until in self._sending.values() if until > self._runner.now()]
+        return member in voters and len(ahead) < len(voters) // 2
 
     async def _send(self, message: Message) -> None:
         member = message.to
@@ -91,7 +91,7 @@ class SnapshotSender:
         if is_busy or self._runner.now() < retry_at:
             self._report(member, False)
             return
-        self._sending[member] = self._runner.now()
+        self._sending[member] = self._runner.now() + HEAD_START_SECONDS
         self._checkpoints.begin_sending()
         try:
             source = await self._machine.open_snapshot()
@@ -105,6 +105,7 @@ class SnapshotSender:
             self.ended(member, False)
             return
         index, size = source.snapshot.index, source.size
+        self._sending[member] += size / HEAD_START_BYTES_PER_SECOND
         log.info("sending a snapshot of index %d (%d bytes) to member %x", index, size, member)
         context = self._machine.snapshot_context(index)
         snapshot = msgspec.structs.replace(source.snapshot, context=context)

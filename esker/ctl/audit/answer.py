@@ -49,8 +49,8 @@ def answer_for(key: bytes, lines: Iterable[Line]) -> Answer | None:
         doubt = "the logs are of more than one cluster or release at a time"
     elif current.went_back:
         doubt = "the cluster has gone back to an earlier revision"
-    elif any(time >= current.last_time for time in losses):
-        doubt = "a member has dropped lines since the last one"
+    elif any(time >= current.end_time for time in losses):
+        doubt = "a member has dropped lines since the last revision"
     else:
         doubt = _doubt_about(final) or current.doubt()
     last = final if isinstance(final, Change) and not doubt else None

@@ -72,7 +72,7 @@ class Gap(msgspec.Struct, tag="gap", tag_field="type"):
 class History:
     """Takes lines in any order, also twice. `key` is spelled as in them.
 
-    - `end`: the highest revision.
+    - `end`: the highest revision, and `end_time` when it was first logged.
     - `first_time`: that of the earliest line. `_latest` has each member's last time and revision.
     - `_proposals`: a hash of each revision's proposal, in blocks, because a year has many millions.
     - `_parts`: where each part of a large revision ends, by its offset.
@@ -81,7 +81,7 @@ class History:
     def __init__(self, key: str, first: Line) -> None:
         self._key = key
         self.end = first.revision
-        self.first_time = first.time
+        self.first_time = self.end_time = first.time
         self._latest: dict[str, tuple[datetime, int]] = {}
         self._changes: dict[int, Change] = {}
         self._positions: dict[int, int] = {}
@@ -132,7 +132,8 @@ class History:
         return events
 
     def _note(self, line: Line) -> None:
-        self.end = max(self.end, line.revision)
+        if line.revision > self.end or (line.revision == self.end and line.time < self.end_time):
+            self.end, self.end_time = line.revision, line.time
         self.first_time = min(self.first_time, line.time)
         now = line.time, line.revision
         self._latest[line.member] = max(now, self._latest.get(line.member, now))

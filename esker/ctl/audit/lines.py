@@ -17,9 +17,6 @@ import zstandard
 
 READ_ERRORS = (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError)
 
-_PADDING = b"\0" + BOM_UTF8
-"""What a truncation or an editor leaves before the first line."""
-
 
 class Line(msgspec.Struct, gc=False):
     """A line about a revision has a `history`, and one about a call has a `method`. One with
@@ -48,7 +45,7 @@ class Line(msgspec.Struct, gc=False):
 
 
 class NoAuditLog(ValueError):
-    """A file has text, but no line of an audit log."""
+    """A file has whole lines, but none of an audit log."""
 
 
 def read_lines(file: io.BufferedReader) -> Iterator[Line]:
@@ -59,9 +56,9 @@ def read_lines(file: io.BufferedReader) -> Iterator[Line]:
     decode = msgspec.json.Decoder(Line).decode
     has_text = has_lines = False
     for text in _decompressed(file):
-        has_text = has_text or not text.isspace()
-        try:
-            line = decode(text.lstrip(_PADDING))
+        has_text = has_text or (text.endswith(b"\n") and not text.isspace())
+        try:  # A truncation or tar leaves zeros before a line, and an editor a byte order mark.
+            line = decode(text.rpartition(b"\0")[2].removeprefix(BOM_UTF8))
         except (msgspec.DecodeError, UnicodeDecodeError):
             continue
         if line.history or line.method or line.lost:
@@ -78,6 +75,7 @@ def _decompressed(file: io.BufferedReader) -> Iterable[bytes]:
         b"BZh": bz2.open,
         b"\xfd7zXZ": lzma.open,
         zstandard.FRAME_HEADER: _zstd_lines,
+        b"\x50\x2a\x4d\x18": _zstd_lines,  # pzstd begins with a skippable frame.
     }
     return next((read(file) for magic, read in formats.items() if start.startswith(magic)), file)
 
@@ -89,7 +87,7 @@ def _zstd_lines(file: io.BufferedReader) -> Iterator[bytes]:
         if frame is None or frame.eof:
             frame = zstandard.ZstdDecompressor().decompressobj()
         *lines, rest = (rest + frame.decompress(data)).split(b"\n")
-        yield from filter(None, lines)
+        yield from (line + b"\n" for line in lines)
     if frame and not frame.eof:
         raise EOFError("it is cut short")
-    yield from filter(None, [rest])
+    yield rest

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import cast
@@ -34,9 +35,12 @@ def audit(ctx: click.Context, args: Sequence[str]) -> None:
         fail("audit takes a key, and the audit logs of all members", BAD_ARGUMENTS)
     if write_format() not in ("simple", "json"):
         fail(f"{write_format()} not supported as output format", BAD_FEATURE)
-    answer = answer_for(from_text(args[0]), _lines_of(args[1:]))
+    key = from_text(args[0])
+    answer = answer_for(key, _lines_of(args[1:]))
     if answer is None:
         fail("the files have no line about a revision")
+    if not (answer.last or answer.doubt) and key != os.fsencode(args[0]):
+        answer.doubt = r"the logs lack the key once it is unescaped. Write \\ for a backslash"
     emit(simple=_report(args[0], answer), json=lambda: msgspec.to_builtins(answer), fields=[])
     ctx.exit(ERROR if answer.doubt else 0)
 
@@ -48,8 +52,8 @@ def _lines_of(paths: Sequence[str]) -> Iterator[Line]:
                 yield from read_lines(cast(io.BufferedReader, file))
         except NoAuditLog:
             fail(
-                f"{path} has no line of an audit log. Lines must be UTF-8, without a prefix:"
-                " use `journalctl --output cat`, or `kubectl logs` without --timestamps"
+                f"{path} has no line of an audit log. Leave it out, or make its lines UTF-8 without"
+                " a prefix: use `journalctl --output cat`, or `kubectl logs` without --timestamps"
             )
         except READ_ERRORS as error:
             fail(f"cannot read {path}: {getattr(error, 'strerror', None) or error}")

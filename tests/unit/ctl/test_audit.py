@@ -60,6 +60,7 @@ LAST_CHANGES: dict[str, tuple[list[Line], int | None]] = {
     "a lagging member": ([change(2), change(3), mark(2, member="n2")], 3),
     "half a revision": ([change(2), change(3, key="other", part=[0, 2])], None),
     "lines dropped at the end": ([change(2), {"lost": 8}], None),
+    "a start after that": ([change(2), {"lost": 8}, mark(2, member="n2")], None),
     "calls dropped earlier": ([change(2), {"lost": 8}, change(3, key="other")], 2),
     "a restore": ([change(2), change(3), mark(2, history="2")], None),
     "a change since a restore": ([change(2), change(9), change(3, history="2")], 3),
@@ -110,9 +111,11 @@ def test_one_bad_file_leaves_no_answer(tmp_path: Path, capsys, content: bytes | 
     assert str(tmp_path / "bad") in output.err and not output.out
 
 
-@pytest.mark.parametrize("start", [BOM_UTF8, bytes(100)], ids=["an editor", "copytruncate"])
+@pytest.mark.parametrize(
+    "start", [BOM_UTF8, bytes(100), b"log\0ustar\0"], ids=["an editor", "copytruncate", "tar"]
+)
 def test_empty_files_and_padding(tmp_path: Path, capsys, start: bytes) -> None:
-    (empty := tmp_path / "empty").touch()
+    (empty := tmp_path / "empty").write_bytes(NEXT[:20] + bytes(20))  # After a power loss.
     (path := tmp_path / "log").write_bytes(start + as_file(change(2)))
     assert cli.run(["audit", "key", str(empty)]) == 1
     assert cli.run(["audit", "key", str(empty), str(path), "-w", "json"]) == 0
@@ -126,3 +129,14 @@ def test_a_key_may_be_spelled_as_in_the_log(tmp_path: Path, capsys, typed, logge
     (path := tmp_path / "log").write_bytes(as_file(change(2, key=logged)))
     assert cli.run(["audit", typed, str(path), "-w", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["last"]["revision"] == 2
+
+
+def test_a_backslash_that_was_meant_literally_gives_no_wrong_answer(tmp_path: Path) -> None:
+    (path := tmp_path / "log").write_bytes(as_file(change(2, key=r"C:\\temp")))
+    assert cli.run(["audit", r"C:\temp", str(path)]) == 1
+
+
+def test_zstd_may_begin_with_a_skippable_frame(tmp_path: Path) -> None:
+    skipped = b"\x50\x2a\x4d\x18\x01\0\0\0x"
+    (path := tmp_path / "log").write_bytes(skipped + zstandard.compress(as_file(change(2))))
+    assert cli.run(["audit", "key", str(path)]) == 0

@@ -135,7 +135,7 @@ class Bench:
     async def open_snapshot(self) -> Mock:
         if not self.possible:
             raise OSError(28, "No space left on device")
-        self.copies.append(Mock(snapshot=Snapshot(9, 3)))
+        self.copies.append(Mock(snapshot=Snapshot(9, 3), size=10**9))
         return self.copies[-1]
 
     def send_snapshot(self, message: Message, source: SnapshotSource) -> None:
@@ -195,10 +195,10 @@ async def test_a_stalled_copy_does_not_keep_the_leader_from_its_quorum() -> None
     bench.has_committed = False
     bench.sender.send(NAMED)
     await turns(3)
-    bench.now = 10
-    bench.sender.send(msgspec.structs.replace(NAMED, to=3))
-    await turns(3)
-    assert [message.to for message, _ in bench.sent] == [2, 3]
+    for bench.now, receivers in (8, [2]), (20, [2, 3]):  # A gigabyte takes about 10 s.
+        bench.sender.send(msgspec.structs.replace(NAMED, to=3))
+        await turns(3)
+        assert [message.to for message, _ in bench.sent] == receivers
 
 
 async def test_a_follower_that_refuses_is_asked_less_often() -> None:
