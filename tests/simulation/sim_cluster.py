@@ -131,6 +131,9 @@ class _NoPort:
     async def open(cls, *_: Any) -> _NoPort:
         return cls()
 
+    def hand_over(self, _successor: object) -> None:
+        pass
+
     async def stop(self, _grace: float) -> None:
         pass
 
